@@ -403,11 +403,12 @@ fn comments_name_their_subject(files: &Files) -> Vec<String> {
 /// Only `removal.rs` unlinks the file of a block. The other listed files remove temporary files
 /// and markers.
 fn blocks_are_removed_in_one_place(files: &Files) -> Vec<String> {
-    const ALLOWED: [&str; 6] = [
+    const ALLOWED: [&str; 7] = [
         "disks/removal.rs",
         "disks/shelves.rs",
         "disks/file.rs",
         "folder.rs",
+        "folder/secrets.rs",
         "folder/set_aside.rs",
         "opening.rs",
     ];
@@ -416,7 +417,8 @@ fn blocks_are_removed_in_one_place(files: &Files) -> Vec<String> {
         let imports_remove = code
             .lines()
             .any(|line| line.contains("shelves::") && words(line).contains(&"remove"));
-        let unlinks = imports_remove || code.contains("remove_file") || code.contains("remove_dir");
+        let calls = ["remove_file", "remove_dir", "remove_if_present"];
+        let unlinks = imports_remove || calls.iter().any(|call| code.contains(call));
         if unlinks
             && !ALLOWED
                 .iter()

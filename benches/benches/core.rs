@@ -29,6 +29,7 @@ fn version(node: u8, stamp: u64, seen: &VectorClock) -> Version {
             file_name: Some("photo of a summer.jpg".to_owned()),
             ..Blob::default()
         }),
+        encryption: Default::default(),
     };
     Version::new(Stamp(stamp), origin, Content::Payload(payload), clock)
 }

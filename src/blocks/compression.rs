@@ -99,7 +99,7 @@ impl SeekTable {
 /// Returns the range of a compressed block that holds the entries of its seek table.
 pub(crate) fn entries_of(segment: Segment) -> Range<u64> {
     let frame_count = segment.plain.size.div_ceil(FRAME as u64);
-    let end = segment.block.size.saturating_sub(FOOTER.into());
+    let end = segment.decrypted_size().saturating_sub(FOOTER.into());
     let start = end.saturating_sub(frame_count * ENTRY);
     start..end
 }
@@ -113,7 +113,7 @@ pub(crate) fn frames_of(
 ) -> io::Result<Range<u64>> {
     let start = frame_offset(entries, plain.start / FRAME as u64);
     let end = frame_offset(entries, plain.end.div_ceil(FRAME as u64));
-    if end > segment.block.size {
+    if end > segment.decrypted_size() {
         return Err(malformed());
     }
     Ok(start..end)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::blocks::Extent;
+use gossip_cdn_protocol::model::encryption::PayloadEncryption;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::store::Missing;
@@ -23,6 +24,8 @@ pub struct Kept {
     pub extent: Extent,
     /// The SHA-256 of the file, if it is known.
     pub sha256: Option<Sha256Digest>,
+    /// Whether the file is encrypted. The blocks show that too, but an empty file has none.
+    pub(crate) is_encrypted: bool,
     /// The write of these bytes cannot have more copies than this.
     pub most_copies: usize,
     guard: Guard,
@@ -46,6 +49,7 @@ impl Kept {
         Self {
             extent,
             sha256: None,
+            is_encrypted: false,
             most_copies: usize::MAX,
             guard: Guard::Here(block),
             ticket: Ticket::default(),
@@ -58,6 +62,7 @@ impl Kept {
         Self {
             extent,
             sha256: None,
+            is_encrypted: false,
             most_copies,
             guard: Guard::Parts(parts),
             ticket: Ticket::default(),
@@ -70,16 +75,38 @@ impl Kept {
         Self {
             extent,
             sha256: None,
+            is_encrypted: false,
             most_copies: usize::MAX,
             guard: Guard::Records(records),
             ticket: Ticket::default(),
         }
     }
 
-    /// Returns the payload for a version that has these bytes.
+    /// Marks these bytes as all those of `source`, so that they have its digest and its encryption.
+    #[must_use]
+    pub fn as_copy_of(mut self, source: &Payload) -> Self {
+        self.sha256 = source.sha256;
+        self.encrypted_if(source.is_encrypted())
+    }
+
+    /// Marks the file as encrypted, even if it has no block that shows it.
+    #[must_use]
+    pub fn encrypted_if(mut self, is_encrypted: bool) -> Self {
+        self.is_encrypted |= is_encrypted;
+        self
+    }
+
+    /// Returns the payload for a version that has these bytes. That of an encrypted file must be
+    /// encrypted before it is written.
     pub fn describe(&self, media_type: String, kind: PayloadKind) -> Payload {
+        let encryption = if self.is_encrypted || self.extent.is_encrypted() {
+            PayloadEncryption::Decrypted
+        } else {
+            PayloadEncryption::None
+        };
         Payload {
             sha256: self.sha256,
+            encryption,
             ..Payload::new(self.extent.clone(), media_type, kind)
         }
     }

@@ -39,6 +39,7 @@ use std::time::Duration;
 use gossip_cdn_platform::stage::Stages;
 use gossip_cdn_protocol::io::{NoHolder, WriteError};
 use gossip_cdn_protocol::model::blocks::TooManyBlocks;
+use gossip_cdn_protocol::model::encryption::KeyError;
 use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::{BlobId, StoreError};
 use gossip_cdn_runtime::driver::{Handle, Stopped};
@@ -50,7 +51,7 @@ use parking_lot::Mutex;
 pub use self::copies::{CopiesOfFiles, FileCopies};
 pub use self::kept::Kept;
 pub use self::read::{File, Opened, Reader, SMALL_BLOCK};
-pub use self::receiver::Receiver;
+pub use self::receiver::{Processing, Receiver};
 
 /// The blocks of a node. Clones share everything.
 #[derive(Clone)]
@@ -109,6 +110,8 @@ pub enum Error {
     Write(WriteError),
     /// The disk is full, or has failed.
     Disk(io::Error),
+    /// The key for encrypting is missing.
+    Key(KeyError),
     /// The store has failed.
     Store(StoreError),
     /// This node is stopping.

@@ -183,7 +183,7 @@ impl Blocks {
     }
 }
 
-fn random<const N: usize>() -> Result<[u8; N], Error> {
+pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
     clock::random_bytes().map_err(|error| Error::Disk(std::io::Error::other(error.to_string())))
 }
 

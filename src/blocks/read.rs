@@ -19,11 +19,13 @@
 //! |---|---|
 //! | `open` | one block, from this node's store or on its way there |
 //! | `stream` | the chunks of one block |
+//! | `decrypted` | the decrypted chunks of one block |
 //! | `plain` | the decompressed chunks of one block |
 //! | `sequence` | the blocks of a file, one after the other |
 //! | `removed` | the blocks of a version in the trash |
 //! | `demand` | when the reads of a block justify fetching it into the cache |
 
+mod decrypted;
 mod demand;
 mod open;
 mod plain;
@@ -35,12 +37,14 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_protocol::model::blocks::{Extent, Segment};
+use gossip_cdn_protocol::model::encryption::Keyring;
 use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{Block, Member, NodeId};
@@ -89,6 +93,8 @@ pub struct File {
     pub key: RecordKey,
     /// The writer of its version, which may have blocks that their replicas lack yet.
     pub writer: NodeId,
+    /// The keys of this node, if the file is encrypted. They open only the records of its owner.
+    pub keyring: Option<Arc<Keyring>>,
 }
 
 /// A file that can be read.

@@ -11,12 +11,14 @@
 mod block_writer;
 
 use std::future::poll_fn;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_platform::sha256::Sha256;
 use gossip_cdn_platform::stage::{Stage, Stages};
 use gossip_cdn_protocol::model::blocks::{Cutting, Extent};
+use gossip_cdn_protocol::model::encryption::Keyring;
 use gossip_cdn_protocol::{ContentHash, Sha256Digest, StoreError};
 use gossip_cdn_server::write_queue::Ticket;
 
@@ -26,6 +28,15 @@ use crate::{Blocks, Error, Kept, Target};
 
 /// Decides whether a file may be compressed. It is not called for small files, which never are.
 type MayCompress<'a> = &'a (dyn Fn() -> Result<bool, StoreError> + Sync);
+
+/// What is done to the bytes of an upload before they are stored.
+#[derive(Clone)]
+pub struct Processing<'a> {
+    /// Called for each block that is large enough to compress.
+    pub may_compress: MayCompress<'a>,
+    /// Present if the blocks are to be encrypted, with its current key.
+    pub keyring: Option<Arc<Keyring>>,
+}
 
 /// An upload that is arriving. It leaves nothing behind if it is dropped.
 pub struct Receiver<'a> {
@@ -61,18 +72,18 @@ impl Blocks {
     }
 
     /// Begins an upload. With `needs_digests`, the BLAKE3 and the SHA-256 of the whole file are
-    /// computed. `may_compress` is called for each block that is large enough to compress.
+    /// computed.
     pub fn receiver<'a>(
         &'a self,
         ticket: &'a Ticket,
         target: Target,
         cutting: Cutting,
         needs_digests: bool,
-        may_compress: MayCompress<'a>,
-    ) -> Receiver<'a> {
+        processing: Processing<'a>,
+    ) -> Result<Receiver<'a>, Error> {
         let hashers = needs_digests.then(|| self.stages.begin(Hashers::default(), Hashers::update));
-        let current = BlockWriter::new(self, target, may_compress);
-        Receiver {
+        let current = BlockWriter::new(self, target, processing)?;
+        Ok(Receiver {
             blocks: self,
             ticket,
             target,
@@ -80,7 +91,7 @@ impl Blocks {
             current,
             parts: None,
             hashers,
-        }
+        })
     }
 }
 
@@ -127,7 +138,7 @@ impl<'a> Receiver<'a> {
     /// Finishes the current block, starts to write it as a part, and begins the next block.
     async fn begin_next_block(&mut self) -> Result<(), Error> {
         self.take_places().await?;
-        let next = self.current.successor();
+        let next = self.current.successor()?;
         let full_block = std::mem::replace(&mut self.current, next);
         let (segment, block) = full_block.finish().await?;
 
@@ -158,6 +169,7 @@ impl<'a> Receiver<'a> {
             hashers.flush();
         }
         self.take_places().await?;
+        let is_encrypted = self.current.is_encrypted();
         let (segment, block) = self.current.finish().await?;
         let mut kept = match self.parts {
             None => Kept::here(Extent::join([segment])?, block),
@@ -167,6 +179,7 @@ impl<'a> Receiver<'a> {
             }
         };
         kept.ticket = self.ticket.clone();
+        kept.is_encrypted = is_encrypted;
 
         if let Some(mut hashers) = self.hashers {
             let Hashers { blake3, sha256 } = poll_fn(|context| hashers.poll_finish(context))

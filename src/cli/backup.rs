@@ -7,6 +7,7 @@
 //! - `folder`: writing pieces into a folder
 //! - `repository`, `packs`, `encryption`, `locks`, `upload`, `download`: another S3 server
 
+mod blocks;
 mod create;
 mod download;
 mod encryption;

@@ -10,6 +10,7 @@ mod clocks;
 mod consensus;
 mod data;
 mod dns;
+mod encryption;
 mod members;
 mod origins;
 mod reachability;
@@ -212,6 +213,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
             findings.push(Finding::fault("members", error.to_string(), remedy));
         }
     }
+    findings.extend(encryption::check(client, &status.standing.keys).await);
 
     findings.extend(webhooks::check(client).await);
     findings.extend(check_imports(client).await);

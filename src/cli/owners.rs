@@ -10,12 +10,14 @@ use clap::Args;
 use gossip_cdn_model::admission::Invitation;
 use gossip_cdn_model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::access::{AccessKeysResponse, KeyState};
+use gossip_cdn_schema::buckets::BucketsResponse;
 use gossip_cdn_schema::members::{InvitationResponse, MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::secrets::SECRETS;
 use gossip_cdn_schema::time::Span;
 use serde_json::json;
 
 use super::address::NodeUrl;
+use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
 use super::network::NamedMembers;
 use super::screen::{Screen, printable, table};
@@ -37,8 +39,8 @@ pub struct InviteArgs {
     /// How long the invitation is valid, such as 90m, 24h or 30d
     #[arg(long = "for", value_name = "TIME", default_value = "24h")]
     span: Span,
-    /// Invite another person as a guest owner. Guests can read all blobs and add their own nodes,
-    /// but cannot change your blobs
+    /// Invite another person as a guest owner. Guests can read all files that are not encrypted,
+    /// and add their own nodes, but cannot change your files
     #[arg(long, value_name = "NAME", value_parser = parse_owner_name)]
     owner: Option<String>,
     /// No longer an option. It is read only so that the error can say what to do instead
@@ -144,6 +146,30 @@ fn parse_owner_name(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+/// Returns the names of the buckets that are not public and do not encrypt, as a text for a
+/// message, or `None` if there is none.
+pub(crate) async fn unencrypted_buckets(client: &Client) -> Result<Option<String>, CommandError> {
+    const MAX_NAMED: usize = 20;
+
+    let mut names = Vec::new();
+    let mut after = Some(String::new());
+    while names.len() <= MAX_NAMED && after.is_some() {
+        let path = with_query("/-/buckets", &[("after", after)]);
+        let page: BucketsResponse = client.json(&path).await?;
+        for bucket in page.buckets {
+            if !bucket.public && !bucket.site && !bucket.encryption {
+                names.push(printable(&bucket.name));
+            }
+        }
+        after = page.next;
+    }
+    if names.len() > MAX_NAMED {
+        names.truncate(MAX_NAMED);
+        names.push("and more".to_owned());
+    }
+    Ok((!names.is_empty()).then(|| names.join(", ")))
+}
+
 /// Runs `member invite`: creates an invitation, and prints the command with which a node joins.
 pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let InviteArgs {
@@ -159,6 +185,7 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
                    can join with the network secret instead, which `gossip-cdn secret` prints";
         return Err(CommandError::Usage(why.to_owned()));
     }
+    let is_for_guest = owner.is_some();
     let (query, recipients) = match owner {
         Some(owner) => (
             format!("owner={owner}"),
@@ -189,6 +216,12 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
          join, so send it over a private channel.",
         printable(&answer.until)
     ));
+    if is_for_guest && let Some(buckets) = unencrypted_buckets(&client).await? {
+        screen.note(&format!(
+            "The guest will be able to read these private buckets: {buckets}. `gossip-cdn bucket \
+             set BUCKET --encryption true` protects the files that are uploaded afterwards."
+        ));
+    }
     if works_only_locally(&invitation) {
         screen.note(
             "This invitation works only on this node's machine, because the node advertises a \

@@ -419,7 +419,9 @@ impl Renewer {
             slot.is_overdue = false;
         });
 
-        if let Err(error) = save_secret(&self.certificates, self.certificates.file(&self.name), pem).await {
+        if let Err(error) =
+            save_secret(&self.certificates, self.certificates.file(&self.name), pem).await
+        {
             tracing::error!(
                 "the new certificate is in use, but could not be saved and will be lost on \
                  restart: {error}"
@@ -476,7 +478,12 @@ impl Renewer {
 
         if !file.try_exists().map_err(file_error)? {
             let (_key, der) = Key::generate_pkcs8()?;
-            save_secret(&self.certificates, file.clone(), der.secret_pkcs8_der().to_vec()).await?;
+            save_secret(
+                &self.certificates,
+                file.clone(),
+                der.secret_pkcs8_der().to_vec(),
+            )
+            .await?;
         }
         let der = files::read(&self.certificates.folder_keys, &file).map_err(file_error)?;
         let key = Key::from_pkcs8_der(der.as_slice().into())
@@ -565,7 +572,11 @@ async fn challenge_error(order: &mut Order) -> Result<Option<String>, AcmeError>
 }
 
 /// Writes one of the files of `certificates` on the blocking pool.
-async fn save_secret(certificates: &Certificates, file: PathBuf, secret: Vec<u8>) -> Result<(), AcmeError> {
+async fn save_secret(
+    certificates: &Certificates,
+    file: PathBuf,
+    secret: Vec<u8>,
+) -> Result<(), AcmeError> {
     let path = file.clone();
     let keys = certificates.folder_keys.clone();
     let write = move || files::write(&keys, &path, &secret);

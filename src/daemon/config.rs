@@ -135,8 +135,6 @@ pub struct NodeConfig {
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.
     pub plain_keys: bool,
-    /// Whether the operator has declared that the disks of all nodes are encrypted.
-    pub encrypted_disks: bool,
     /// The content of the setup file to apply at the start.
     pub setup: Option<Setup>,
     /// Whether the node replaces its key.
@@ -253,7 +251,6 @@ impl NodeConfig {
             buckets: bucket_names(&args.s3_bucket),
             public_blobs: args.public_blobs,
             plain_keys: args.plain_keys,
-            encrypted_disks: args.encrypted_disks,
             setup: args.apply.as_deref().map(secret::read_setup).transpose()?,
             new_key: args.new_key,
             max_blob: limits::max_blob(&args)?,

@@ -29,10 +29,12 @@ use gossip_cdn_schema::status::disks::DiskArgument;
 use gossip_cdn_service::admin::disks::setting;
 use gossip_cdn_service::auth::LinkAliases;
 use gossip_cdn_service::readiness::joining::{JoinState, Restore};
-use gossip_cdn_store::{DiskSetting, Imported, NewKeys, OpenError, Restoration, Snapshot, Store, make_dir};
+use gossip_cdn_store::{
+    DiskSetting, Imported, NewKeys, OpenError, Restoration, Snapshot, Store, make_dir,
+};
 
-use crate::{acme, archive};
 use crate::enrolment::state_file::{DRAFT_NAME, StateFile, is_backup, is_state_lost};
+use crate::{acme, archive};
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
@@ -134,7 +136,8 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     let data = &args.data;
     let secret = secret.map(str::parse::<NetworkSecret>).transpose();
-    let secret = secret.map_err(|error| RestoreError::Usage(format!("GOSSIP_CDN_SECRET: {error}")))?;
+    let secret =
+        secret.map_err(|error| RestoreError::Usage(format!("GOSSIP_CDN_SECRET: {error}")))?;
     let keys = FolderKeys::of(&secret);
     let draft = match backup {
         Some((folder, manifest)) => draft_from_backup(folder, manifest, args, &keys)?,
@@ -210,7 +213,11 @@ fn draft_from_backup(
 
 /// Opens the copy of a node's data folder in `data`, for `--in-place`. With `without_keys`, moves
 /// the keys aside that `keys` cannot open.
-fn draft_from_copy(data: &Path, keys: &FolderKeys, without_keys: bool) -> Result<Draft, RestoreError> {
+fn draft_from_copy(
+    data: &Path,
+    keys: &FolderKeys,
+    without_keys: bool,
+) -> Result<Draft, RestoreError> {
     if Store::is_new(data) {
         return Err(RestoreError::Usage(format!(
             "{} is not a data folder",
@@ -239,7 +246,11 @@ fn draft_from_copy(data: &Path, keys: &FolderKeys, without_keys: bool) -> Result
 }
 
 /// Opens the folder of the node `old_id` without its keys, which move into a folder of their own.
-fn draft_without_keys(data: &Path, keys: &FolderKeys, old_id: NodeId) -> Result<Draft, RestoreError> {
+fn draft_without_keys(
+    data: &Path,
+    keys: &FolderKeys,
+    old_id: NodeId,
+) -> Result<Draft, RestoreError> {
     let aside = data.join(format!("old-keys-{old_id}"));
     let new_keys = NewKeys {
         sets_aside: Some(aside.clone()),
@@ -255,7 +266,10 @@ fn draft_without_keys(data: &Path, keys: &FolderKeys, old_id: NodeId) -> Result<
     Ok(Draft {
         old_id,
         restoration,
-        notes: vec![format!("moved the keys that cannot be opened to {}", aside.display())],
+        notes: vec![format!(
+            "moved the keys that cannot be opened to {}",
+            aside.display()
+        )],
         damaged: 0,
     })
 }

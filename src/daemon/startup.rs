@@ -83,7 +83,8 @@ async fn run_steps(
     let starting = Backend::start(&config, &dir, &state_file, store, writer, url, sockets.lan);
     let mut backend = Box::pin(starting).await?;
     let credentials = backend.store.identity().node_credentials;
-    settings.link_aliases = LinkAliases::renew(&dir, &settings, credentials, &backend.driver).await?;
+    settings.link_aliases =
+        LinkAliases::renew(&dir, &settings, credentials, &backend.driver).await?;
     settings.joining = state_file.spawn_job(&backend.jobs, &backend.driver);
     let edge = Edge::open(&config, &dir, &backend.store, dns, certificate).await?;
     background::spawn_peers_job(&backend, &config);

@@ -85,6 +85,8 @@ pub(crate) struct BucketChange {
     /// Whether new objects are compressed on disk, if that saves space. Clients read the same bytes
     /// either way.
     compression: Option<bool>,
+    /// Whether all new objects are encrypted. Existing objects do not change.
+    encryption: Option<bool>,
     /// Only check the values, and change nothing.
     dry_run: Option<bool>,
     /// The consistency mode. Only an empty bucket can become strong.
@@ -226,6 +228,7 @@ fn describe_object(service: &Service, bucket: &str, object: ListedObject) -> Obj
         size: object.size,
         blake3: object.has_blake3.then(|| object.hash.to_string()),
         etag,
+        encrypted: object.encrypted.is_some(),
         created: written(object.date.time, service.now()),
     }
 }
@@ -354,6 +357,7 @@ impl BucketChange {
         if let Some(is_compressed) = self.compression {
             config.is_uncompressed = !is_compressed;
         }
+        config.encryption = self.encryption.or(config.encryption);
         if let Some(text) = &self.keep_versions {
             versions::set_keep_versions(config, text)?;
         }
@@ -545,6 +549,7 @@ fn describe(
         public_uploads: config.allows_public_uploads,
         ignore_acls: config.ignores_acls,
         compression: !config.is_uncompressed,
+        encryption: service.encryption.is_on(config)?,
         site: config.has_releases(),
         site_names: service.sites.domains_of(&bucket.name),
         proxy_targets: proxy_targets(site.as_ref(), Series::Releases),

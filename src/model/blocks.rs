@@ -4,9 +4,9 @@
 //! its bytes. A small file is one block. The version of a larger one lists its blocks, so a node
 //! learns which ones it needs in the same commit as the record.
 //!
-//! A block may be compressed (proposal 0062). It is still named by its stored bytes, and only its
-//! [`Segment`] in the list knows the plain ones. The size and the hash of a file are those of its
-//! plain bytes.
+//! A block may be compressed (proposal 0062), and then encrypted (proposal 0084). It is still named
+//! by its stored bytes, and only its [`Segment`] in the list knows the plain ones. The size and the
+//! hash of a file are those of its plain bytes.
 
 pub mod size;
 pub mod upload;
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use crate::encryption::{BlockEncryption, DataKeyId};
 use crate::ids::{ContentHash, NameError};
 use crate::text_serde;
 
@@ -35,9 +36,10 @@ const BLOCKS_OF_ONE_SIZE: usize = 2048;
 const MAX_DOUBLINGS: usize = 6;
 /// The bytes of a packed block: its hash, and its size as a big-endian number.
 const PACKED: usize = 32 + 4;
-/// Set in the packed size of a compressed block. The hash and the size of its plain bytes follow
-/// it.
-const COMPRESSED: u64 = 1 << 31;
+/// Set in the size of a packed entry if the next entry belongs to the same segment.
+const CONTINUED: u64 = 1 << 31;
+/// Most packed entries of a list. So a file has at most 13,333 encrypted blocks.
+const MAX_ENTRIES: usize = 2 * MAX_BLOCKS;
 
 /// One block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,8 +56,11 @@ pub struct Segment {
     /// The block, as it is stored.
     pub block: Block,
     /// The hash and the size of the bytes that a client reads. They differ from the block's if that
-    /// is compressed.
+    /// is compressed or encrypted. Encryption also hides this hash: see
+    /// [`crate::encryption::Keyring::plain_block`].
     pub plain: Block,
+    /// Present if the block is encrypted.
+    pub encryption: Option<BlockEncryption>,
 }
 
 /// The segments of a file, in their order. Its text is the base64 of the packed blocks.
@@ -79,7 +84,10 @@ pub struct Extent {
 
 /// The error for a file whose blocks do not fit into a [`BlockList`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a file may have at most {MAX_BLOCKS} blocks, each of less than 2 GiB")]
+#[error(
+    "a file may have at most {MAX_BLOCKS} blocks, or two thirds as many if it is encrypted, each \
+     of less than 2 GiB"
+)]
 pub struct TooManyBlocks;
 
 /// How an upload is cut into blocks.
@@ -114,17 +122,85 @@ impl Cutting {
 impl Segment {
     /// Returns whether this segment's block must be decompressed for a client.
     pub fn is_compressed(&self) -> bool {
-        self.block != self.plain
+        match self.encryption {
+            Some(encryption) => encryption.is_compressed,
+            None => self.block != self.plain,
+        }
     }
 
-    /// Returns whether both sizes are positive and fit below the `COMPRESSED` flag of a packed
-    /// list, and the stored block is at most a thousandth larger than its uncompressed (plain)
-    /// bytes. Quotas count only plain bytes, so a block must not be able to hide much more.
+    /// Returns whether a client reads exactly the stored bytes.
+    pub fn is_plain(&self) -> bool {
+        self.encryption.is_none() && !self.is_compressed()
+    }
+
+    /// Returns the length of the block after its decryption, and before its decompression.
+    pub fn decrypted_size(&self) -> u64 {
+        match self.encryption {
+            Some(_) => BlockEncryption::decrypted_size(self.block.size),
+            None => self.block.size,
+        }
+    }
+
+    /// Returns whether both sizes are positive and fit below the flag of a packed entry, and agree
+    /// with each other. Compression may add at most a thousandth: quotas count only plain bytes, so
+    /// a block must not be able to hide much more.
     fn is_valid(&self) -> bool {
-        let packable_sizes = 1..COMPRESSED;
-        packable_sizes.contains(&self.plain.size)
-            && packable_sizes.contains(&self.block.size)
-            && self.block.size <= self.plain.size + self.plain.size / 1000
+        let packable_sizes = 1..CONTINUED;
+        if !packable_sizes.contains(&self.plain.size) || !packable_sizes.contains(&self.block.size)
+        {
+            return false;
+        }
+        let size = self.decrypted_size();
+        if self.encryption.is_some() && BlockEncryption::stored_size(size) != self.block.size {
+            return false;
+        }
+        if self.is_compressed() {
+            size <= self.plain.size + self.plain.size / 1000
+        } else {
+            size == self.plain.size
+        }
+    }
+
+    /// Returns how many entries this segment has in a packed list.
+    fn entry_count(&self) -> usize {
+        1 + usize::from(!self.is_plain()) + usize::from(self.encryption.is_some())
+    }
+
+    /// Appends this segment's entries to a packed list.
+    fn pack(&self, bytes: &mut Vec<u8>) {
+        if !self.is_plain() {
+            pack_entry(bytes, self.block, true);
+        }
+        pack_entry(bytes, self.plain, self.encryption.is_some());
+        if let Some(encryption) = self.encryption {
+            bytes.extend_from_slice(&encryption.key.0);
+            bytes.extend_from_slice(&encryption.salt);
+            bytes.extend_from_slice(&u32::from(encryption.is_compressed).to_be_bytes());
+        }
+    }
+
+    /// Takes the next segment from the entries of a packed list. Returns `None` if they end early
+    /// or are malformed.
+    fn unpack(entries: &mut &[[u8; PACKED]]) -> Option<Self> {
+        let (block, is_continued) = unpack_entry(entries.split_off_first()?);
+        let mut segment = Self::from(block);
+        if !is_continued {
+            return Some(segment);
+        }
+        let (plain, is_encrypted) = unpack_entry(entries.split_off_first()?);
+        segment.plain = plain;
+        if is_encrypted {
+            let (key, rest) = entries.split_off_first()?.split_first_chunk()?;
+            let (salt, [0, 0, 0, flag @ (0 | 1)]) = rest.split_first_chunk()? else {
+                return None;
+            };
+            segment.encryption = Some(BlockEncryption {
+                key: DataKeyId(*key),
+                salt: *salt,
+                is_compressed: *flag == 1,
+            });
+        }
+        Some(segment)
     }
 }
 
@@ -133,6 +209,7 @@ impl From<Block> for Segment {
         Self {
             block,
             plain: block,
+            encryption: None,
         }
     }
 }
@@ -141,8 +218,9 @@ impl BlockList {
     /// Creates a list that is not empty. Returns `None` if the segments break the limits of a list,
     /// or if the file needs no list because it is at most one plain block.
     fn new(segments: Vec<Segment>) -> Option<Self> {
-        let is_needed = segments.len() > 1 || segments.iter().any(Segment::is_compressed);
-        if !is_needed || segments.len() > MAX_BLOCKS || !segments.iter().all(Segment::is_valid) {
+        let entry_count: usize = segments.iter().map(Segment::entry_count).sum();
+        let fits = segments.len() <= MAX_BLOCKS && entry_count <= MAX_ENTRIES;
+        if entry_count <= 1 || !fits || !segments.iter().all(Segment::is_valid) {
             return None;
         }
         Some(Self(Some(segments.into())))
@@ -181,43 +259,26 @@ impl BlockList {
     }
 
     /// Encodes the list in binary. A plain segment has one entry. A compressed segment has two: the
-    /// stored block, with a flag in its size, and then the plain bytes.
+    /// stored block, and then the plain bytes. An encrypted segment has a third one, with the id of
+    /// its key, its salt, and whether it is compressed.
     pub fn pack(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         for segment in self.as_slice() {
-            if segment.is_compressed() {
-                let flagged = Block {
-                    hash: segment.block.hash,
-                    size: segment.block.size | COMPRESSED,
-                };
-                pack_entry(&mut bytes, flagged);
-            }
-            pack_entry(&mut bytes, segment.plain);
+            segment.pack(&mut bytes);
         }
         bytes
     }
 
     /// Decodes the result of [`Self::pack`]. Returns `None` if the list is empty or invalid.
     pub fn unpack(bytes: &[u8]) -> Option<Self> {
-        let (entries, remainder) = bytes.as_chunks::<PACKED>();
+        let (mut entries, remainder) = bytes.as_chunks::<PACKED>();
         if !remainder.is_empty() {
             return None;
         }
 
         let mut segments = Vec::with_capacity(entries.len());
-        let mut entries = entries.iter().map(unpack_entry);
-        while let Some(entry) = entries.next() {
-            if entry.size & COMPRESSED == 0 {
-                segments.push(Segment::from(entry));
-            } else {
-                // The next entry describes the plain bytes of this compressed block.
-                let block = Block {
-                    hash: entry.hash,
-                    size: entry.size & !COMPRESSED,
-                };
-                let plain = entries.next()?;
-                segments.push(Segment { block, plain });
-            }
+        while !entries.is_empty() {
+            segments.push(Segment::unpack(&mut entries)?);
         }
         Self::new(segments)
     }
@@ -229,34 +290,35 @@ impl BlockList {
 
     /// Returns the length of this list as text.
     pub fn text_size(&self) -> usize {
-        let segments = self.as_slice();
-        let compressed = segments.iter().filter(|segment| segment.is_compressed());
-        // A compressed segment has two entries, and base64 writes three bytes as four characters.
-        let entry_count = segments.len() + compressed.count();
+        let entry_count: usize = self.as_slice().iter().map(Segment::entry_count).sum();
+        // Base64 writes three bytes as four characters.
         entry_count * PACKED / 3 * 4
     }
 }
 
 /// Appends the hash of `block`, and the lower four bytes of its size.
-fn pack_entry(bytes: &mut Vec<u8>, block: Block) {
+fn pack_entry(bytes: &mut Vec<u8>, block: Block, is_continued: bool) {
+    let flag = if is_continued { CONTINUED } else { 0 };
     bytes.extend_from_slice(&block.hash.0);
-    bytes.extend_from_slice(&block.size.to_be_bytes()[4..]);
+    bytes.extend_from_slice(&(block.size | flag).to_be_bytes()[4..]);
 }
 
 /// Decodes what [`pack_entry`] has appended.
-fn unpack_entry(entry: &[u8; PACKED]) -> Block {
+fn unpack_entry(entry: &[u8; PACKED]) -> (Block, bool) {
     let [hash @ .., a, b, c, d] = *entry;
-    Block {
+    let size = u64::from(u32::from_be_bytes([a, b, c, d]));
+    let block = Block {
         hash: ContentHash(hash),
-        size: u32::from_be_bytes([a, b, c, d]).into(),
-    }
+        size: size & !CONTINUED,
+    };
+    (block, size & CONTINUED != 0)
 }
 
 /// Hashes the list that these segments would have without compression.
 fn hash_of_plain_list(segments: &[Segment]) -> ContentHash {
     let mut packed = Vec::new();
     for segment in segments {
-        pack_entry(&mut packed, segment.plain);
+        pack_entry(&mut packed, segment.plain, false);
     }
     hash_of_list(&packed)
 }
@@ -287,7 +349,7 @@ impl Extent {
                 let hash = ContentHash::of(b"");
                 return Ok(Self::from(Block { hash, size: 0 }));
             }
-            [only] if !only.is_compressed() => return Ok(Self::from(only.block)),
+            [only] if only.is_plain() => return Ok(Self::from(only.block)),
             [only] => only.plain.hash,
             _ => hash_of_plain_list(&segments),
         };
@@ -304,6 +366,11 @@ impl Extent {
     /// Returns this file's segments, in their order.
     pub fn segments(&self) -> impl DoubleEndedIterator<Item = Segment> + Clone {
         self.list.segments_of_file(self.hash, self.size)
+    }
+
+    /// Returns whether any block of this file is encrypted.
+    pub fn is_encrypted(&self) -> bool {
+        self.segments().any(|segment| segment.encryption.is_some())
     }
 
     /// Returns this file's segment, if it has only one.
@@ -408,6 +475,7 @@ mod tests {
         let compressed = Segment {
             block: block(3),
             plain: block(9),
+            encryption: None,
         };
         for segments in [
             vec![compressed],
@@ -426,6 +494,7 @@ mod tests {
         let packed = Extent::join([Segment {
             block: block(3),
             plain: block(9),
+            encryption: None,
         }])
         .unwrap()
         .list
@@ -435,7 +504,8 @@ mod tests {
         assert_eq!(
             Extent::join([Segment {
                 block: block(10),
-                plain: block(9)
+                plain: block(9),
+                encryption: None,
             }]),
             Err(TooManyBlocks)
         );

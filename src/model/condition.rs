@@ -122,6 +122,9 @@ pub enum Precondition {
     /// The blob's bucket has this incarnation, so it is not a later one of the same name. The
     /// leader checks this in strong buckets, and answers [`Rejection::NoBucket`].
     Incarnation(Incarnation),
+    /// The blob's bucket does not have encryption turned on. The leader checks this like
+    /// [`Self::Incarnation`], because the writer's settings may be outdated.
+    BucketIsPlain,
     /// The winner has this stamp.
     Unchanged(Stamp),
 }
@@ -173,7 +176,7 @@ impl Precondition {
             Self::AbsentOrSame => is_absent_or_same(record, content),
             // These are about the bucket: see `Condition::empty_bucket` and
             // `Condition::fits_bucket`.
-            Self::BucketIsEmpty(_) | Self::Incarnation(_) => true,
+            Self::BucketIsEmpty(_) | Self::Incarnation(_) | Self::BucketIsPlain => true,
         };
 
         if holds {
@@ -203,6 +206,7 @@ impl Precondition {
             | Self::UnmodifiedSince(_)
             | Self::HasVersion(_)
             | Self::Incarnation(_)
+            | Self::BucketIsPlain
             | Self::Unchanged(_)
             | Self::AbsentOrSame => 0,
         };
@@ -246,7 +250,7 @@ fn is_retry(stored: &Payload, new: &Payload) -> bool {
 
 /// Returns `payload` without the fields that differ between two attempts at one upload: the id of
 /// the multipart upload, the version id, the time of expiry, and the list of blocks, which depends
-/// on compression.
+/// on compression and on the salts of encryption.
 fn without_attempt(payload: &Payload) -> Payload {
     let mut payload = Payload {
         list: Default::default(),
@@ -304,6 +308,7 @@ impl Condition {
             | Precondition::Unchanged(_)
             | Precondition::AbsentOrSame
             | Precondition::BucketIsEmpty(_)
+            | Precondition::BucketIsPlain
             | Precondition::Incarnation(_) => false,
         })
     }
@@ -319,11 +324,15 @@ impl Condition {
         None
     }
 
-    /// Returns whether the write may go into the bucket that has `incarnation`.
-    pub fn fits_bucket(&self, incarnation: Incarnation) -> bool {
+    /// Returns whether the write may go into the bucket that has these `settings`.
+    pub fn fits_bucket(&self, settings: &BucketSettings) -> bool {
+        let encrypts = settings.config.encryption == Some(true);
+        if encrypts && self.0.contains(&Precondition::BucketIsPlain) {
+            return false;
+        }
         for precondition in &self.0 {
             if let Precondition::Incarnation(expected) = precondition
-                && *expected != incarnation
+                && *expected != settings.incarnation
             {
                 return false;
             }

@@ -11,16 +11,22 @@
 //! |---|---|
 //! | `keys` | data keys, and how they reach the other nodes of their owner |
 //! | `value` | the encrypted fields of records |
+//! | `block` | the encrypted blocks of files |
+//! | `payload` | the digests and the headers of encrypted files |
 //! | `folder` | the keys in a node's data folder |
 
+mod block;
 mod folder;
 mod keys;
+mod payload;
 mod value;
 
 use ring::aead::{AES_256_GCM, LessSafeKey, Nonce, UnboundKey};
 
+pub use self::block::{BlockDecryptor, BlockEncryption, BlockEncryptor, BlockKey};
 pub use self::folder::FolderKeys;
 pub use self::keys::{DataKey, DataKeyId, EarlierKeys, KeyError, Keyring, SignedDataKey};
+pub use self::payload::{Details, EncryptedFields, FileSummary, PayloadEncryption};
 pub use self::value::{Confidential, Encrypted, SecretField};
 
 /// The length of the tag that authenticates a ciphertext, in bytes.

@@ -25,6 +25,7 @@ pub fn payload(n: u8) -> Content {
         size: 1,
         media_type: "text/plain".into(),
         kind: Default::default(),
+        encryption: Default::default(),
     })
 }
 

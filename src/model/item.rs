@@ -200,11 +200,17 @@ fn hash_content(hasher: &mut blake3::Hasher, content: &Content) {
             list: _,
             media_type,
             kind,
+            encryption,
         } = payload;
         hasher.update(&hash.0);
         hasher.update(&size.to_le_bytes());
         hash_field(hasher, Some(media_type));
-        hash_field(hasher, Some(json::to_bytes(kind)));
+        let fields = if payload.is_encrypted() {
+            json::to_bytes(&(kind, encryption))
+        } else {
+            json::to_bytes(kind)
+        };
+        hash_field(hasher, Some(fields));
     } else if content.is_tombstone() {
         hash_field(hasher, None::<&[u8]>);
     } else {

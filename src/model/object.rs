@@ -261,6 +261,14 @@ impl Object {
         self.parts.list(self.checksum_algorithm())
     }
 
+    /// Returns the bytes of the names and values of the headers.
+    pub fn headers_size(&self) -> u64 {
+        let headers = self.headers.iter();
+        headers
+            .map(|(name, value)| (name.len() + value.len()) as u64)
+            .sum()
+    }
+
     fn checksum_algorithm(&self) -> Option<Algorithm> {
         self.checksum.as_ref().map(|checksum| checksum.algorithm)
     }

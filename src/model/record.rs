@@ -33,7 +33,7 @@ use crate::version::{Content, Malformed, Payload, PayloadKind, Version, VersionI
 pub const MAX_BYTES: usize = 1 << 20;
 /// Most bytes of JSON in the lists of a record: see [`list_size`]. Two versions with the longest
 /// lists fit.
-pub const MAX_LIST_BYTES: usize = 4200 << 10;
+pub const MAX_LIST_BYTES: usize = 5700 << 10;
 /// Most live versions of a blob. A node neither reads more from outside nor makes more by merging,
 /// because it compares all pairs of versions. This many nodes may write one blob before they hear
 /// of each other.
@@ -236,7 +236,7 @@ pub fn is_within_limits(versions: &[Version], spare: usize) -> bool {
 }
 
 /// Returns the bytes of JSON in `content` that grow with the size of a file: the list of its
-/// blocks, and the MD5s of its parts.
+/// blocks, and the MD5s of its parts or the encrypted field that has them.
 pub fn list_size(content: &Content) -> usize {
     let Some(payload) = content.payload() else {
         return 0;
@@ -244,8 +244,11 @@ pub fn list_size(content: &Content) -> usize {
     let md5_bytes = payload
         .object()
         .map_or(0, |object| object.part_md5s.0.len());
+    let encrypted_bytes = payload
+        .encrypted_fields()
+        .map_or(0, |fields| fields.details.plain_size());
     // Base64 writes three bytes as four characters.
-    payload.list.text_size() + md5_bytes / 3 * 4
+    payload.list.text_size() + (md5_bytes + encrypted_bytes) / 3 * 4
 }
 
 /// Returns an upper bound on the size of `version` as JSON, in bytes.
@@ -301,6 +304,8 @@ pub fn content_size(content: &Content) -> usize {
 fn payload_size(payload: &Payload) -> usize {
     /// The name and the punctuation of the field `blocks`.
     const LIST_OVERHEAD: usize = 12;
+    /// The name and the punctuation of the field `encryption`.
+    const ENCRYPTION_OVERHEAD: usize = 14;
 
     let mut size = text_size(&payload.media_type);
     size += match &payload.kind {
@@ -310,6 +315,9 @@ fn payload_size(payload: &Payload) -> usize {
     };
     if !payload.list.is_empty() {
         size += LIST_OVERHEAD + payload.list.text_size();
+    }
+    if payload.is_encrypted() {
+        size += ENCRYPTION_OVERHEAD + json::size(&payload.encryption);
     }
     size
 }

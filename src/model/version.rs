@@ -12,6 +12,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::content::entity_tag_of;
 pub use self::content::{Blob, Content, Payload, PayloadKind};
 pub use self::date::Date;
 use self::vector_clock::VectorClock;

@@ -126,7 +126,7 @@ pub fn replace(path: &Path, draft: &Path, bytes: &[u8]) -> io::Result<File> {
 }
 
 /// Removes a file. A missing file is not an error.
-pub(crate) fn remove_if_present(path: &Path) -> io::Result<()> {
+pub fn remove_if_present(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         result => result,

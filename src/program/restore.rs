@@ -24,7 +24,8 @@ pub(crate) async fn run(arguments: RestoreArgs, download: DownloadArgs) -> i32 {
     let is_local = arguments.local;
     let folder = source.folder().to_owned();
     let manifest = source.manifest().clone();
-    let restore = move || daemon::restore(&arguments, Some((&folder, &manifest)), secret.as_deref());
+    let restore =
+        move || daemon::restore(&arguments, Some((&folder, &manifest)), secret.as_deref());
     let mut result = in_thread(restore).await;
     if let Ok(restored) = &mut result {
         restored.is_damaged |= source.report_missing_files(is_local, restored.is_damaged);

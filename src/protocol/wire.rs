@@ -88,7 +88,7 @@ use crate::model::version::Malformed;
 
 /// Largest body of a peer's message, in bytes: a page of records and the largest single record fit,
 /// and so does a slot with five versions that have the longest lists.
-pub const MAX_BODY: usize = 14 << 20;
+pub const MAX_BODY: usize = 16 << 20;
 const _: () = assert!(
     crate::model::grant::ledger::MAX_SIZE + 1024 <= MAX_BODY,
     "a ledger and its envelope fit into a call"

@@ -7,8 +7,8 @@
 //!    meanwhile. A node that lacks them forwards a large copy into an eventual bucket to a node
 //!    that has them, or else fetches them.
 //!
-//! The source is read like an upload only if the copy needs a new checksum, or if none of this
-//! succeeds.
+//! The source is read like an upload only if the copy needs a new checksum, if its blocks lack the
+//! encryption or the key that an upload would get, or if none of this succeeds.
 
 use std::ops::Range;
 
@@ -57,6 +57,7 @@ impl CopyMetadata {
     /// Returns the metadata of a copy of `source`.
     fn for_source(&self, source: &Payload) -> NewObject {
         let mut new = self.requested.clone();
+        new.asks_for_encryption |= source.is_encrypted();
         let original = source.object();
         if self.keeps_headers
             && let Some(original) = original
@@ -98,7 +99,10 @@ pub(super) async fn copy_object(
     }
 
     let is_onto_itself = source.blob == call.service.buckets.id(&input.bucket, &input.key);
-    if is_onto_itself && !replaces_headers && !asks_for_change(request, &input.copy_source) {
+    let is_change = replaces_headers
+        || asks_for_change(request, &input.copy_source)
+        || !can_share(call, &source.payload, &metadata.for_source(&source.payload))?;
+    if is_onto_itself && !is_change {
         let error = api_error!(
             InvalidRequest,
             "Copying an object onto itself requires x-amz-metadata-directive: REPLACE."
@@ -120,7 +124,13 @@ fn asks_for_change(request: &Request, source: &dto::CopySource) -> bool {
     );
     names_version
         || request.header_or_query("x-amz-storage-class").is_some()
-        || request.header_or_query(encryption::HEADER).is_some()
+        || encryption::is_requested(request)
+}
+
+/// Returns whether the blocks of `source` have the encryption and the key that `new` must have.
+fn can_share(call: &Call, source: &Payload, new: &NewObject) -> Result<bool, Error> {
+    let plan = new.plan(call)?;
+    Ok(plan.is_encrypted() == source.is_encrypted() && plan.accepts(&source.extent()))
 }
 
 /// Copies `source`. Reads its bytes only if the copy cannot share its blocks.
@@ -158,7 +168,9 @@ async fn copy_by_reference(
         .quotas
         .meter(&call.principal, Some(payload.size), demand)
         .await?;
-    if needs_new_checksum(&call.request, new.object.checksum.as_ref())? {
+    if needs_new_checksum(&call.request, new.object.checksum.as_ref())?
+        || !can_share(call, payload, &new)?
+    {
         return Ok(None);
     }
 

@@ -12,10 +12,12 @@ use gossip_cdn_protocol::model::object::checksum::{Algorithm, ChecksumType};
 use gossip_cdn_protocol::model::object::parts::MAX_PARTS;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::Shape;
+use gossip_cdn_service::encryption::StoragePlan;
 use gossip_cdn_service::multipart::{NamedUpload, StoredPart};
 use gossip_cdn_service::read::Found;
 use s3s::{S3Response, dto};
 
+use super::buckets::encryption::confirmation;
 use super::checksums::{
     BodyVerifier, CHECKSUM_TYPE, multipart_checksum_type, requested_algorithm, with_checksum,
 };
@@ -46,23 +48,35 @@ pub(super) async fn create_multipart_upload(
     call: &Call,
     input: dto::CreateMultipartUploadInput,
 ) -> OperationResult<dto::CreateMultipartUploadOutput> {
-    let NewObject { object, media_type } = new_object(call, &input.bucket, &input.key).await?;
+    let NewObject {
+        object,
+        media_type,
+        asks_for_encryption,
+    } = new_object(call, &input.bucket, &input.key).await?;
     let checksum = checksum_of_new_upload(&call.request)?;
     let client = call.request.client();
-    let id = call
+    let (id, is_encrypted) = call
         .service
         .multipart
-        .begin(&call.principal, client, object, media_type, checksum)
+        .begin(
+            &call.principal,
+            client,
+            object,
+            media_type,
+            checksum,
+            asks_for_encryption,
+        )
         .await?;
 
-    Ok(S3Response::new(dto::CreateMultipartUploadOutput {
+    let output = dto::CreateMultipartUploadOutput {
         bucket: Some(input.bucket),
         key: Some(input.key),
         upload_id: Some(id.to_string()),
         checksum_algorithm: input.checksum_algorithm,
         checksum_type: input.checksum_type,
         ..Default::default()
-    }))
+    };
+    Ok(S3Response::with_headers(output, confirmation(is_encrypted)))
 }
 
 /// Returns the algorithm and the type of the checksum that a CreateMultipartUpload asks for, if
@@ -106,6 +120,7 @@ async fn store_part(
     call: &Call,
     upload: &Upload,
     number: u16,
+    plan: StoragePlan<'_>,
     mut verifier: BodyVerifier<'_>,
     chunks: impl Stream<Item = Result<Bytes, ApiError>> + Unpin,
 ) -> Result<Digests, ApiError> {
@@ -124,13 +139,7 @@ async fn store_part(
         .map(|chunk| meter.take(chunk?).map_err(ApiError::from));
     let kept = service
         .blobs
-        .receive(
-            &ticket,
-            target,
-            Some(&upload.object),
-            Shape::Part(length),
-            chunks,
-        )
+        .receive(&ticket, target, plan, Shape::Part(length), chunks)
         .await?;
     let digests = verifier.finish().await?;
 
@@ -154,15 +163,18 @@ pub(super) async fn upload_part(
     let verifier = BodyVerifier::for_request(call, algorithm_of(&upload)).await?;
     let number = check_part_number(input.part_number)?;
     let chunks = verifier.request_body(input.body);
-    let digests = store_part(call, &upload, number, verifier, chunks).await?;
+    let plan = call.service.encryption.plan_part(&upload, None)?;
+    let headers = confirmation(plan.is_encrypted());
+    let digests = store_part(call, &upload, number, plan, verifier, chunks).await?;
 
-    Ok(S3Response::new(with_checksum!(
+    let output = with_checksum!(
         digests.checksum.as_ref(),
         UploadPartOutput {
             e_tag: Some(md5_etag(&digests)),
             ..Default::default()
         }
-    )))
+    );
+    Ok(S3Response::with_headers(output, headers))
 }
 
 pub(super) async fn upload_part_copy(
@@ -181,13 +193,20 @@ pub(super) async fn upload_part_copy(
         |payload: &Payload| source_range(input.copy_source_range.as_deref(), payload.size);
 
     let range = range_of(&source.payload)?;
+    let encryption = &call.service.encryption;
+    let headers = confirmation(
+        encryption
+            .plan_part(&upload, Some(&source.payload))?
+            .is_encrypted(),
+    );
     let digests = match copy_part_by_reference(call, &upload, number, &source, range).await? {
         Some(digests) => digests,
         None => {
             let source = copy::open_source(call, source, range_of).await?;
             let verifier =
                 BodyVerifier::new(call, Some(source.length), algorithm_of(&upload)).await?;
-            store_part(call, &upload, number, verifier, source.chunks).await?
+            let plan = encryption.plan_part(&upload, Some(&source.payload))?;
+            store_part(call, &upload, number, plan, verifier, source.chunks).await?
         }
     };
 
@@ -198,10 +217,11 @@ pub(super) async fn upload_part_copy(
             last_modified: timestamp(call.service.now())
         }
     );
-    Ok(S3Response::new(dto::UploadPartCopyOutput {
+    let output = dto::UploadPartCopyOutput {
         copy_part_result: Some(result),
         ..Default::default()
-    }))
+    };
+    Ok(S3Response::with_headers(output, headers))
 }
 
 /// Returns the bytes that an `x-amz-copy-source-range` header selects in a source of that size.
@@ -244,6 +264,13 @@ async fn copy_part_by_reference(
     let Some(extent) = whole_blocks(&source.payload, range) else {
         return Ok(None);
     };
+    let plan = call
+        .service
+        .encryption
+        .plan_part(upload, Some(&source.payload))?;
+    if !plan.accepts(&extent) {
+        return Ok(None);
+    }
     // The part must have a checksum of the requested algorithm, and no other.
     let known_algorithm = digests.checksum.as_ref().map(|checksum| checksum.algorithm);
     if algorithm.is_none() {

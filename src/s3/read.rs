@@ -205,7 +205,7 @@ impl VersionInfo {
 
         let config = call.local_config(&object.bucket)?;
         Ok(Self {
-            headers: call.read_headers(&config, object, found.payload.size, found.date()),
+            headers: call.read_headers(&config, object, &found.payload, found.date()),
             keeps_cache_headers: caching::keeps_cache_headers(&call.request, &config, object),
         })
     }

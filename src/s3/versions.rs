@@ -94,10 +94,10 @@ impl Call {
         &self,
         config: &BucketConfig,
         object: &Object,
-        size: u64,
+        payload: &Payload,
         date: WallTime,
     ) -> HeaderMap {
-        let mut headers = self.storage_headers(config, object, size, date);
+        let mut headers = self.storage_headers(config, object, payload, date);
         if config.versioning.is_some() {
             set_header(
                 &mut headers,
@@ -149,7 +149,7 @@ impl Call {
                     stamp.wall().min(self.service.now()),
                 ),
             };
-            headers = self.storage_headers(&config, object, payload.size, date);
+            headers = self.storage_headers(&config, object, payload, date);
             if config.keeps_versions() {
                 set_header(&mut headers, "x-amz-version-id", &id.to_string());
             }
@@ -162,30 +162,27 @@ impl Call {
         Ok(headers)
     }
 
-    /// Returns the headers that say when a lifecycle rule expires a version of that size and date,
+    /// Returns the headers that say when a lifecycle rule expires a version of that date,
     /// and how it is encrypted.
     fn storage_headers(
         &self,
         config: &BucketConfig,
         object: &Object,
-        size: u64,
+        payload: &Payload,
         date: WallTime,
     ) -> HeaderMap {
-        let mut headers = HeaderMap::new();
+        let mut headers = encryption::confirmation(payload.is_encrypted());
         let standing = Standing::Current(date);
         if !object.is_archived
             && let Some((expiry, rule)) =
                 config
                     .lifecycle
-                    .expiry(&object.key, size, &object.tags, standing)
+                    .expiry(&object.key, payload.size, &object.tags, standing)
         {
             let expiry_date = httpdate::fmt_http_date(whole_seconds(expiry));
             let rule_id = utf8_percent_encode(&rule.id, CONTROLS);
             let value = format!("expiry-date=\"{expiry_date}\", rule-id=\"{rule_id}\"");
             set_header(&mut headers, "x-amz-expiration", &value);
-        }
-        if self.service.settings.encrypted_disks {
-            set_header(&mut headers, encryption::HEADER, encryption::AES256);
         }
         headers
     }

@@ -15,10 +15,12 @@ use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Kept, Shape, Target, WriteOptions};
 use gossip_cdn_service::buckets::{Bucket, RequiredBucket};
+use gossip_cdn_service::encryption::StoragePlan;
 use gossip_cdn_service::{Error, media, objects};
 use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
+use super::buckets::encryption;
 use super::checksums::{BodyVerifier, md5_hex, with_checksum};
 use super::conditions::{conditional_write_options, write_error};
 use super::errors::{ApiError, api_error};
@@ -33,6 +35,16 @@ use super::versions::parse_legal_hold;
 pub(super) struct NewObject {
     pub(super) object: Object,
     pub(super) media_type: String,
+    /// Whether it is to be encrypted, whatever the settings of its bucket say.
+    pub(super) asks_for_encryption: bool,
+}
+
+impl NewObject {
+    /// Returns how the bytes of this object are to be stored.
+    pub(super) fn plan(&self, call: &Call) -> Result<StoragePlan<'_>, Error> {
+        let encryption = &call.service.encryption;
+        encryption.plan_object(&self.object, self.asks_for_encryption)
+    }
 }
 
 /// An object that has been received and written.
@@ -61,7 +73,11 @@ pub(super) async fn new_object(
     remove_aws_chunked(&mut object);
 
     let media_type = media_type_of(&call.request, key)?;
-    Ok(NewObject { object, media_type })
+    Ok(NewObject {
+        object,
+        media_type,
+        asks_for_encryption: encryption::is_requested(&call.request),
+    })
 }
 
 /// Returns an object with the headers of the request that are stored. A parameter of a presigned
@@ -176,7 +192,7 @@ pub(super) async fn store_object(
     let chunks = verifier.watch(chunks.map(|chunk| Ok(meter.take(chunk?)?)));
     let target = write_target(call, &new.object)?;
     let kept = blobs
-        .receive(&ticket, target, Some(&new.object), Shape::File, chunks)
+        .receive(&ticket, target, new.plan(call)?, Shape::File, chunks)
         .await?;
     let digests = verifier.finish().await?;
 

@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use gossip_cdn_model::blocks::{Block, BlockList, Segment};
-use gossip_cdn_model::{ContentHash, NodeId};
+use gossip_cdn_model::encryption::Keyring;
+use gossip_cdn_model::{BlobId, ContentHash, NodeId};
 use serde::{Deserialize, Serialize};
 
 /// The name of the file that marks a folder as a backup.
@@ -85,6 +86,9 @@ pub struct CatalogEntry {
     /// The blocks, unless the file is one plain block.
     #[serde(default, skip_serializing_if = "BlockList::is_empty")]
     pub blocks: BlockList,
+    /// The GUID of an encrypted file, and the keys of its owner. The dump has these keys too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<(BlobId, Keyring)>,
 }
 
 impl CatalogEntry {

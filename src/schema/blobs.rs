@@ -58,6 +58,9 @@ pub struct BlobResponse {
     /// True if everybody may read this blob even on a locked node; otherwise absent.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub public: bool,
+    /// True if the blob is encrypted; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
     /// When `url` expires. Present only if `url` is a shared link, as it is after the upload of a
     /// private blob.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -211,6 +214,7 @@ impl BlobResponse {
             deleted: payload.is_none(),
             conflict: false,
             public: payload.is_some_and(|payload| payload.is_public_blob()),
+            encrypted: payload.is_some_and(Payload::is_encrypted),
             until: None,
             copies: None,
         }

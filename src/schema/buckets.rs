@@ -50,6 +50,8 @@ pub struct BucketResponse {
     /// Whether new objects are compressed on disk, if that saves space. The files of a site never
     /// are.
     pub compression: bool,
+    /// Whether all new objects are encrypted, by the bucket's own setting or by the network's.
+    pub encryption: bool,
     /// For how long overwritten and deleted objects are kept: `off`, a number of days such as
     /// `30d`, or `forever` unless other lifecycle rules say otherwise.
     pub keep_versions: String,
@@ -180,6 +182,9 @@ pub struct ObjectResponse {
     pub blake3: Option<String>,
     /// The `ETag`, with its quotes.
     pub etag: String,
+    /// True if the object is encrypted; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
     /// When the current version was written.
     pub created: String,
 }

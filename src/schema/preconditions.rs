@@ -409,6 +409,7 @@ mod tests {
             size: 1,
             media_type: String::new(),
             kind: Default::default(),
+            encryption: Default::default(),
         }
     }
 

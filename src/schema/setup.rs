@@ -34,6 +34,10 @@ pub struct Setup {
     #[schema(value_type = Option<String>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trash: Option<TrashPeriod>,
+    /// Whether new files are encrypted: those in buckets that do not say otherwise, and the private
+    /// ones outside buckets. If this is left out, even pruning keeps it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<bool>,
     /// The buckets.
     #[schema(value_type = Object)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -80,6 +84,9 @@ pub struct BucketSetup {
     pub max_objects: Option<u64>,
     /// Whether new objects are compressed on disk.
     pub compression: Option<bool>,
+    /// Whether all new objects are encrypted. Pruning does not change it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<bool>,
     /// How long deleted and overwritten objects stay in the trash.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub trash: Option<TrashPeriod>,

@@ -189,11 +189,25 @@ pub struct Standing {
     /// Whether the network secret is being replaced, and the old one still counts for known
     /// members.
     pub has_old_secret: bool,
+    /// What is wrong with the keys that encrypt this owner's files.
+    pub keys: KeyStanding,
     /// Whether the node is locked, and its settings would make it begin a network of its own if its
     /// data folder were empty.
     pub founds_if_empty: bool,
     /// The folders in which the node has set a damaged database aside.
     pub set_aside: Vec<String>,
+}
+
+/// What is wrong with a node's keys for encryption. All is false at an open node.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct KeyStanding {
+    /// Whether the node lacks the key with which it should encrypt.
+    pub missing: bool,
+    /// Whether the keys of replaced secrets are not yet stored under the current one.
+    pub unsaved: bool,
+    /// Whether files are encrypted, although the data folder has or has had their key in plain
+    /// form.
+    pub exposed: bool,
 }
 
 /// Whether other members can connect to a node.

@@ -161,7 +161,7 @@ impl Service {
         });
         let (snapshot, saved_blocks, new_blocks) = taking.await.map_err(Error::internal)??;
 
-        let catalog = catalog::send(&snapshot, owner, frames).await?;
+        let catalog = catalog::send(&snapshot, &self.encryption.keyring()?, frames).await?;
         let manifest = Manifest {
             format: Snapshot::FORMAT,
             release: env!("CARGO_PKG_VERSION").to_owned(),

@@ -202,10 +202,12 @@ impl Buckets {
     ) -> Result<KeyPage, Error> {
         let listing = Resource::Listing(self.owner, bucket, query.prefix);
         let read = || self.store.objects(self.owner, bucket, query);
+        let barriers = &self.blobs.barriers;
+        let mut page = barriers.list(freshness, Some(listing), read).await?;
         self.blobs
-            .barriers
-            .list(freshness, Some(listing), read)
-            .await
+            .encryption
+            .decrypt_listed(|key| self.id(bucket, key), page.objects.iter_mut())?;
+        Ok(page)
     }
 
     /// Returns the bucket of that name. If this node does not know it, passes the barrier of the
@@ -504,6 +506,9 @@ impl Buckets {
         change(&mut config)?;
         let may_be_strong = self.blobs.barriers.orders_buckets();
         check_change(name, &bucket.config, &config, may_be_strong)?;
+        if config.encryption == Some(true) {
+            self.blobs.encryption.check_available()?;
+        }
         access_logs::check_settings(&self.owner_settings()?, name, &config)?;
 
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;

@@ -5,9 +5,13 @@
 //!
 //! | module | subject |
 //! |---|---|
+//! | `choice` | which new files are encrypted |
+//! | `files` | the digests and headers of encrypted files, on their way into records and out |
 //! | `settings` | the secrets of sites, webhooks and setups |
 //! | `upkeep` | the job that stores the keys of replaced secrets |
 
+mod choice;
+mod files;
 mod settings;
 mod upkeep;
 
@@ -20,6 +24,7 @@ use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::{Revision, Store};
 use parking_lot::RwLock;
 
+pub use self::choice::StoragePlan;
 pub use self::upkeep::keep_data_keys;
 use crate::Error;
 
@@ -54,6 +59,16 @@ impl Encryption {
     /// Returns whether this node can encrypt at all, which an open node cannot.
     pub fn is_available(&self) -> bool {
         self.0.known.is_some()
+    }
+
+    /// Fails at an open node, which would otherwise promise what it cannot do.
+    pub fn check_available(&self) -> Result<(), Error> {
+        if self.is_available() {
+            return Ok(());
+        }
+        let why = "An open network has no secret from which a key could come, so it cannot \
+                   encrypt. Start the nodes without --open.";
+        Err(Error::Conflict("no-encryption", why.to_owned()))
     }
 
     /// Returns the keys that this node has now.

@@ -778,7 +778,8 @@ impl From<gossip_cdn_blocks::Error> for Error {
             // so it has certainly had no effect.
             Blocks::NoSecondCopy | Blocks::Write(WriteError::Undecided) => Self::NoSecondCopy,
             Blocks::TooManyBlocks => Self::Part(format!(
-                "A file may have at most {MAX_BLOCKS} blocks. Upload fewer and larger parts."
+                "A file may have at most {MAX_BLOCKS} blocks, or two thirds as many if it is \
+                 encrypted. Upload fewer and larger parts."
             )),
             Blocks::Offloading => Self::Busy(
                 1,
@@ -789,6 +790,7 @@ impl From<gossip_cdn_blocks::Error> for Error {
             Blocks::Shed(why) => why.into(),
             Blocks::Write(error) => error.into(),
             Blocks::Disk(error) => Self::of_disk(error),
+            Blocks::Key(error) => error.into(),
             Blocks::Store(error) => error.into(),
             Blocks::Stopped => Self::Stopped,
         }

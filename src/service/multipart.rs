@@ -85,10 +85,9 @@ pub struct StoredPart {
 }
 
 impl StoredPart {
-    /// Returns the part that a version describes, or `None` if it is not a part that a client has
-    /// uploaded.
-    fn from_version(version: &Version) -> Option<Self> {
-        let payload = version.content.payload()?;
+    /// Returns the part that a version with the decrypted `payload` describes, or `None` if it is
+    /// not a part that a client has uploaded.
+    fn from_version(version: &Version, payload: &Payload) -> Option<Self> {
         let part = payload.part()?;
         let digests = part.multipart.as_ref()?.digests.clone();
         Some(Self {
@@ -185,8 +184,9 @@ impl MultipartUploads {
         Ok((local_uploads, bytes))
     }
 
-    /// Begins an upload of `object`, and returns its id once its record is durable. Fails if the
-    /// network has no capacity, or the client has too many unfinished uploads.
+    /// Begins an upload of `object`. Returns its id, and whether it is encrypted, once its record is
+    /// durable. Fails if the network has no capacity, or the client has too many unfinished
+    /// uploads.
     pub async fn begin(
         &self,
         author: &Principal,
@@ -194,7 +194,8 @@ impl MultipartUploads {
         object: Object,
         media_type: String,
         checksum: Option<(Algorithm, ChecksumType)>,
-    ) -> Result<UploadId, Error> {
+        asks_for_encryption: bool,
+    ) -> Result<(UploadId, bool), Error> {
         self.blobs.check_accepted().await?;
         self.blobs.check_place(0).await?;
 
@@ -218,14 +219,23 @@ impl MultipartUploads {
 
         let cost = record_cost(&media_type, Some(&object));
         let demand = Demand::new(&object.bucket, Destination::Upload(id), cost);
-        let upload = Upload {
+        let encryption = &self.blobs.encryption;
+        let keyring = encryption
+            .plan_object(&object, asks_for_encryption)?
+            .keyring;
+        object.validate().map_err(Error::Object)?;
+        let mut upload = Upload {
             id,
             object,
             media_type,
             checksum,
             incarnation,
             charged_to: permits::charged_key(client),
+            encrypted: None,
         };
+        if let Some(keyring) = &keyring {
+            keyring.encrypt_upload(&mut upload)?;
+        }
         let record = id.record(self.buckets.owner);
         let write = Write::new(Some(record), Change::Begin(upload.into()));
         let _permit = self.permits.keep(id, permit);
@@ -239,7 +249,7 @@ impl MultipartUploads {
         if !id.is_ordered() {
             self.blobs.make_visible(record).await;
         }
-        Ok(id)
+        Ok((id, keyring.is_some()))
     }
 
     /// Finds the open upload that a request names. Another node may have closed it a moment ago.
@@ -255,6 +265,12 @@ impl MultipartUploads {
     /// Finds the open upload that a request names, in this node's records and without a read
     /// barrier. An author without the write right finds only its own uploads.
     fn find_locally(&self, request: NamedUpload<'_>) -> Result<Upload, Error> {
+        let upload = self.find_stored(request)?;
+        self.blobs.encryption.decrypt_upload(upload)
+    }
+
+    /// Like [`Self::find_locally`], but needs no key, and leaves the headers encrypted.
+    fn find_stored(&self, request: NamedUpload<'_>) -> Result<Upload, Error> {
         let id = parse_id(request.id)?;
         if !self.may_change(id) {
             return Err(Error::UnknownUpload);
@@ -402,17 +418,21 @@ impl MultipartUploads {
         limit: usize,
     ) -> Result<Vec<StoredPart>, Error> {
         let records = self.store.parts(self.buckets.owner, id, after, limit)?;
-        Ok(records
-            .iter()
-            .filter_map(|(_, version)| StoredPart::from_version(version))
-            .collect())
+        let mut parts = Vec::with_capacity(records.len());
+        for (blob, version) in &records {
+            if let Some(payload) = version.content.payload() {
+                let payload = self.blobs.encryption.decrypt(*blob, payload)?;
+                parts.extend(StoredPart::from_version(version, &payload));
+            }
+        }
+        Ok(parts)
     }
 
     /// Removes an upload and its parts. The removal continues if the client disconnects.
     pub async fn abort(&self, request: NamedUpload<'_>) -> Result<(), Error> {
         let lock = self.lock_of(parse_id(request.id)?).write_owned().await;
         self.catch_up(request).await?;
-        let id = self.find_locally(request)?.id;
+        let id = self.find_stored(request)?.id;
 
         let uploads = self.clone();
         let task = self.blobs.tasks.spawn(async move {

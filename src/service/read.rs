@@ -21,8 +21,9 @@ use std::ops::Range;
 use futures_util::TryStreamExt as _;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::File;
+use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
-use gossip_cdn_protocol::{BlobId, Payload, Record, Stamp, VersionId, WallTime};
+use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, Stamp, VersionId, WallTime};
 use gossip_cdn_store::ReadView;
 
 use self::prefetch::Prefetch;
@@ -53,7 +54,7 @@ pub struct Found {
     pub blob: BlobId,
     /// Its id.
     pub version: VersionId,
-    /// The description of its bytes.
+    /// The description of its bytes, decrypted.
     pub payload: Payload,
     /// All live versions of the blob.
     pub record: Record,
@@ -99,7 +100,8 @@ impl Found {
 
 impl Service {
     /// Finds the `requested` version of a blob in this node's store, or the winner if none is
-    /// requested. Fails with [`Error::Deleted`] if that version has no content.
+    /// requested. Fails with [`Error::Deleted`] if that version has no content, and if it is
+    /// encrypted under a key that this node lacks.
     pub fn find(&self, blob: BlobId, requested: Option<VersionId>) -> Result<Found, Error> {
         let (record, view) = self.store.read_view(blob)?.ok_or(Error::UnknownBlob)?;
         let version = match requested {
@@ -109,8 +111,8 @@ impl Service {
         let payload = version
             .content
             .payload()
-            .ok_or(Error::Deleted(version.id()))?
-            .clone();
+            .ok_or(Error::Deleted(version.id()))?;
+        let payload = self.encryption.decrypt(blob, payload)?;
         Ok(Found {
             blob,
             version: version.id(),
@@ -242,7 +244,7 @@ impl Service {
         found: &Found,
         range: &Range<u64>,
     ) -> Result<Option<Opened>, Error> {
-        let file = self.file_of(found);
+        let file = self.file_of(found.blob, found.payload.extent(), found.version.writer)?;
         let members = self.reader.live_members().await?;
         Ok(self.reader.open_at(file, members, range).await.ok())
     }
@@ -329,18 +331,22 @@ impl Service {
     /// Opens the content of a version, to read `range` first. This uses up the read transaction
     /// that `found` holds.
     async fn open(&self, found: &Found, range: &Range<u64>) -> Result<Opened, Error> {
-        Ok(self
-            .reader
-            .open(self.file_of(found), found.view.take(), range)
-            .await?)
+        let file = self.file_of(found.blob, found.payload.extent(), found.version.writer)?;
+        Ok(self.reader.open(file, found.view.take(), range).await?)
     }
 
-    /// Describes a version for the block reader.
-    fn file_of(&self, found: &Found) -> File {
-        File {
-            extent: found.payload.extent(),
-            key: self.store.key(found.blob),
-            writer: found.version.writer,
-        }
+    /// Describes for the block reader the file that `writer` has written to the record `blob`.
+    pub(crate) fn file_of(
+        &self,
+        blob: BlobId,
+        extent: Extent,
+        writer: NodeId,
+    ) -> Result<File, Error> {
+        Ok(File {
+            keyring: self.encryption.keyring_for(blob, &extent)?,
+            extent,
+            key: self.store.key(blob),
+            writer,
+        })
     }
 }

@@ -55,8 +55,6 @@ pub struct Settings {
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.
     pub plain_keys: bool,
-    /// Whether the operator has declared that the disks of all nodes are encrypted.
-    pub encrypted_disks: bool,
     /// The buckets that S3 clients need not create.
     pub buckets: Vec<String>,
     /// How long to wait for clients.

@@ -27,7 +27,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
-use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
 use gossip_cdn_protocol::model::time::TOLERANCE;
@@ -151,16 +150,18 @@ impl Service {
 
     /// Describes an entry, except for whether it is complete. Returns `None` if it was restored.
     fn describe_entry(&self, entry: &TrashEntry) -> Result<Option<TrashedFile>, Error> {
-        let payload = payload_of(entry)?;
+        let payload = &self.encryption.try_decrypt(entry.blob, payload_of(entry)?);
         let id = TrashId::of(&entry.version);
-        let record = self
-            .store
-            .blob(self.guid_for(entry, payload))?
-            .unwrap_or_default();
+        let blob = self.guid_for(entry, payload);
+        let record = self.store.blob(blob)?.unwrap_or_default();
         // This node may not have heard of the removal yet.
         let successor = record.winner().filter(|_| !id.is_in(&record));
         let current = successor.and_then(|version| version.content.payload());
-        if current.is_some_and(|current| rewrite::is_same_file(current, payload)) {
+        // The plain original of a file that is now encrypted stays in the list.
+        if let Some(current) = current
+            && current.is_encrypted() == payload.is_encrypted()
+            && rewrite::is_same_file(&self.encryption.try_decrypt(blob, current), payload)
+        {
             return Ok(None);
         }
         Ok(Some(TrashedFile {
@@ -192,8 +193,9 @@ impl Service {
         {
             return Err(incomplete());
         }
-        let bytes = self.reader.read_removed(&self.file_in(&entry)?);
-        Ok((payload_of(&entry)?.clone(), bytes))
+        let payload = self.decrypt_entry(&entry)?;
+        let file = self.file_of(entry.blob, payload.extent(), entry.version.writer)?;
+        Ok((payload, self.reader.read_removed(&file)))
     }
 
     /// Returns the thumbnail that was uploaded with the version `id` of the file at `path`.
@@ -204,7 +206,7 @@ impl Service {
         id: TrashId,
     ) -> Result<Thumbnail, Error> {
         let entry = self.find_entry(principal, path, id).await?;
-        let thumbnail = entry.version.object().and_then(thumbnail_of);
+        let thumbnail = self.decrypt_entry(&entry)?.object().and_then(thumbnail_of);
         thumbnail.ok_or_else(|| {
             Error::NotFound("no-thumbnail", "This file has no thumbnail.".to_owned())
         })
@@ -288,13 +290,9 @@ impl Service {
         }
     }
 
-    /// Describes an entry for the block reader.
-    fn file_in(&self, entry: &TrashEntry) -> Result<File, Error> {
-        Ok(File {
-            extent: payload_of(entry)?.extent(),
-            key: self.store.key(entry.blob),
-            writer: entry.version.writer,
-        })
+    /// Returns the payload of an entry with its digests and headers in plain form.
+    fn decrypt_entry(&self, entry: &TrashEntry) -> Result<Payload, Error> {
+        self.encryption.decrypt(entry.blob, payload_of(entry)?)
     }
 }
 

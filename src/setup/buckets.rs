@@ -37,6 +37,7 @@ pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
         max_bytes: config.max_bytes.map(|bytes| bytes.to_string()),
         max_objects: config.max_objects,
         compression: config.is_uncompressed.then_some(false),
+        encryption: config.encryption,
         trash: config.trash,
         consistency: config.is_eventual.then_some(Consistency::Eventual),
         versioning: config.versioning,
@@ -52,7 +53,8 @@ pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
 /// Applies the setup's `entry` for the bucket `name` to its `config`.
 ///
 /// A setting that the entry leaves out keeps its value, or is reset to its default if `prunes` is
-/// true. Pruning never resets `ignore_acls`, the consistency, versioning or the object lock.
+/// true. Pruning never resets `ignore_acls`, encryption, the consistency, versioning or the object
+/// lock.
 pub(crate) fn configure(
     name: &str,
     entry: &BucketSetup,
@@ -86,6 +88,7 @@ pub(crate) fn configure(
     config.max_bytes = parse_size(entry.max_bytes.or(fallback.max_bytes).as_deref())?;
     config.max_objects = entry.max_objects.or(fallback.max_objects);
     config.is_uncompressed = !entry.compression.or(fallback.compression).unwrap_or(true);
+    config.encryption = entry.encryption.or(config.encryption);
     config.trash = entry.trash.or(fallback.trash);
     if let Some(consistency) = entry.consistency {
         config.is_eventual = consistency == Consistency::Eventual;

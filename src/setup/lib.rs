@@ -86,6 +86,7 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
         setup.hosts = Some(settings.hosts.declared.into_keys().collect());
     }
     setup.trash = settings.trash;
+    setup.encryption = settings.encrypts.then_some(true);
     setup.dns = settings.domains;
     setup.access_logs = settings.access_logs;
     for (name, webhook) in settings.webhooks {
@@ -317,7 +318,9 @@ impl<'a> Plan<'a> {
         self.change_settings(&mut after)?;
 
         let difference = &mut self.difference;
-        let data_settings = |settings: &OwnerSettings| Some(json!({ "trash": settings.trash }));
+        let data_settings = |settings: &OwnerSettings| {
+            Some(json!({ "trash": settings.trash, "encryption": settings.encrypts }))
+        };
         difference.add(
             "data",
             "settings",
@@ -352,6 +355,10 @@ impl<'a> Plan<'a> {
             settings.trash = None;
         }
         settings.trash = self.setup.trash.or(settings.trash);
+        settings.encrypts = self.setup.encryption.unwrap_or(settings.encrypts);
+        if settings.encrypts {
+            self.service.encryption.check_available()?;
+        }
         self.set_hosts(&mut settings.hosts)?;
         settings.domains.extend(self.setup.dns.clone());
         gossip_cdn_dns::settings::check(self.service, settings)?;

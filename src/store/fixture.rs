@@ -292,6 +292,7 @@ pub(super) fn content(bytes: &[u8], name: Option<&str>) -> Content {
             file_name: name.map(Into::into),
             ..Blob::default()
         }),
+        encryption: Default::default(),
     })
 }
 

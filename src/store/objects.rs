@@ -7,7 +7,8 @@
 //! ```text
 //! key    owner (4), bucket, a zero byte, key
 //! value  stamp (8), BLAKE3 (32), size, ETag or an empty string, flags (1) unless none is set,
-//!        the date unless the stamp gives it, the version id if it was imported
+//!        the date unless the stamp gives it, the version id if it was imported,
+//!        the encrypted summary if the object is encrypted
 //! ```
 //!
 //! The settings of a bucket and a delete marker have no payload, so their hash and their size are
@@ -22,10 +23,11 @@ pub(crate) mod bucket_usage;
 pub(crate) mod schedule;
 pub(crate) mod versions;
 
+use gossip_cdn_protocol::model::encryption::{Encrypted, FileSummary};
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::version::Date;
-use gossip_cdn_protocol::{ContentHash, Stamp, StoreError, Version, WallTime};
+use gossip_cdn_protocol::{ContentHash, Payload, Stamp, StoreError, Version, WallTime};
 use redb::Error;
 
 use super::tables::encoding::{RowReader, flag, write_number, write_text};
@@ -49,6 +51,8 @@ const UNCONFIRMED: u8 = 16;
 const HASH_OF_LIST: u8 = 32;
 /// The flag of an imported version.
 const IMPORTED: u8 = 64;
+/// The flag of an encrypted object.
+const ENCRYPTED: u8 = 128;
 
 /// Which keys of a bucket to list.
 #[derive(Debug, Clone, Copy, Default)]
@@ -98,6 +102,8 @@ pub struct ListedObject {
     pub is_marker: bool,
     /// Whether it has its id and its date from another server.
     pub is_imported: bool,
+    /// Present if the object is encrypted. It has the real `hash`, `has_blake3` and `tag`.
+    pub encrypted: Option<Encrypted<FileSummary>>,
 }
 
 impl KeyQuery<'_> {
@@ -169,10 +175,15 @@ pub(super) fn index_value(version: &Version) -> Vec<u8> {
         Some(payload) => (payload.hash.0, payload.size),
         None => ([0; 32], 0),
     };
+    let encrypted = content.payload().and_then(Payload::encrypted_fields);
+    let keyed_tag = encrypted.map(|fields| fields.keyed_tag());
     let etag = content.object().and_then(|object| object.etag.as_deref());
     let mut bytes = [&version.written().0.to_be_bytes()[..], &hash].concat();
     write_number(&mut bytes, size);
-    write_text(&mut bytes, etag.unwrap_or_default());
+    write_text(
+        &mut bytes,
+        etag.or(keyed_tag.as_deref()).unwrap_or_default(),
+    );
 
     let flags = index_flags(version);
     if flags != 0 {
@@ -185,6 +196,9 @@ pub(super) fn index_value(version: &Version) -> Vec<u8> {
         && let Some(id) = content.version_id()
     {
         write_text(&mut bytes, &id.to_string());
+    }
+    if let Some(fields) = encrypted {
+        bytes.extend_from_slice(fields.summary.as_bytes());
     }
     bytes
 }
@@ -208,6 +222,10 @@ fn index_flags(version: &Version) -> u8 {
         | flag(MARKER, content.is_marker())
         | flag(HAS_LIFECYCLE, has_lifecycle)
         | flag(IMPORTED, content.imported().is_some())
+        | flag(
+            ENCRYPTED,
+            content.payload().is_some_and(Payload::is_encrypted),
+        )
 }
 
 /// Decodes the row of the object `key`, whose `value` was encoded by [`index_value`].
@@ -256,6 +274,7 @@ fn decode_object(key: &str, value: &[u8]) -> Result<ListedObject, Error> {
         id,
         is_marker: flags & MARKER != 0,
         is_imported: flags & IMPORTED != 0,
+        encrypted: Encrypted::from_bytes(reader.0).filter(|_| flags & ENCRYPTED != 0),
     })
 }
 

@@ -14,6 +14,7 @@ mod links;
 pub(super) mod retained;
 pub(super) mod returned;
 pub(super) mod rows;
+pub(super) mod sizes;
 pub(super) mod summary;
 mod unfinished;
 
@@ -240,6 +241,11 @@ tables! {
     /// The pieces that only the trash needs: the size, the disk unless the piece is in the remote
     /// tier, and whether it is a shard.
     51 TRASHED: &[u8; 32] => (u64, Option<u64>, bool), "trashed_v1";
+    /// The encrypted files, by owner, size, stamp and GUID: see [`sizes`].
+    52 ENCRYPTED_SIZES: &[u8; 36] => (), "encrypted_sizes_v1";
+    /// The keys of the listed entries in [`TRASH`] that were private, by owner, size and stamp: see
+    /// [`sizes`].
+    53 TRASH_SIZES: &[u8; 34] => (), "trash_sizes_v1";
 }
 
 /// Visits all rows in the order of their tables and keys, except those of the `omitted` tables.

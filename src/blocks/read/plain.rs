@@ -1,9 +1,9 @@
-//! Streams the plain bytes of one block, which may be compressed.
+//! Streams the plain bytes of one block, which may be compressed and encrypted.
 //!
 //! A read of all bytes needs no seek table, so it can begin while the block arrives. Any other
 //! range reads the table, and then only its own frames.
 //!
-//! A decoded frame counts against the node's [`ChunkBudget`] until it is sent. A reader that finds
+//! A decoded frame counts against the node's budget until it is sent. A reader that finds
 //! the budget used up gets a small piece of the frame, and decodes it again for the next piece. So
 //! a client that stalls holds as little as with a plain block.
 
@@ -11,21 +11,19 @@ use std::io;
 use std::ops::Range;
 
 use bytes::{Buf as _, Bytes, BytesMut};
-use futures_util::stream::{LocalBoxStream, once, try_unfold};
+use futures_util::stream::{once, try_unfold};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::model::blocks::Segment;
 
 use super::at_most;
-use super::stream::{self, ChunkBudget, SMALL_CHUNK, Source};
+use super::decrypted::{Chunks, DecryptedBlock, stored_range};
+use super::stream::SMALL_CHUNK;
 use crate::compression::{self, FRAME};
-
-type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;
 
 /// Turns frames into plain bytes.
 struct Decoder {
-    source: Source,
-    budget: ChunkBudget,
-    /// The range of the stored block with the frames that are still needed.
+    block: DecryptedBlock,
+    /// The range of the decrypted block with the frames that are still needed.
     frames: Range<u64>,
     /// The stored bytes after those in `buffer`; `None` until they are needed.
     stored: Option<Chunks>,
@@ -33,7 +31,6 @@ struct Decoder {
     buffer: BytesMut,
     /// The plain bytes that are still to be returned.
     rest: Range<u64>,
-    plain_size: u64,
 }
 
 /// Returns the range of the stored block that must be read first in order to get the plain
@@ -42,52 +39,42 @@ struct Decoder {
 /// Of a compressed block, that is the whole block if all plain bytes are wanted. Otherwise it is
 /// the seek table, which says where each compressed frame is.
 pub(super) fn first_needed(segment: Segment, range: &Range<u64>) -> Range<u64> {
-    if !segment.is_compressed() {
+    let decrypted = if !segment.is_compressed() {
         range.clone()
     } else if *range == (0..segment.plain.size) {
-        0..segment.block.size
+        0..segment.decrypted_size()
     } else {
         compression::entries_of(segment)
-    }
+    };
+    stored_range(segment, decrypted)
 }
 
-/// Streams the plain bytes in `range` of a segment. `source` supplies its stored block.
-pub(super) fn read(
-    source: Source,
-    segment: Segment,
-    range: Range<u64>,
-    budget: &ChunkBudget,
-) -> Chunks {
-    if !segment.is_compressed() {
-        return stream::read(source, range).boxed_local();
+/// Streams the plain bytes in `range` of a block.
+pub(super) fn read(block: DecryptedBlock, range: Range<u64>) -> Chunks {
+    if !block.segment.is_compressed() {
+        return block.read(range);
     }
-    let budget = budget.clone();
     let open = async move {
         let decoder = Decoder {
-            frames: find_frames(&source, segment, &range).await?,
-            source,
-            budget,
+            frames: find_frames(&block, &range).await?,
+            block,
             stored: None,
             buffer: BytesMut::new(),
             rest: range,
-            plain_size: segment.plain.size,
         };
         io::Result::Ok(try_unfold(decoder, Decoder::next))
     };
     once(open).try_flatten().boxed_local()
 }
 
-/// Returns the range of the stored block that holds the plain bytes in `range`. Unless that is all
-/// of them, it reads the seek table.
-async fn find_frames(
-    source: &Source,
-    segment: Segment,
-    range: &Range<u64>,
-) -> io::Result<Range<u64>> {
+/// Returns the range of the decrypted block that holds the plain bytes in `range`. Unless that is
+/// all of them, it reads the seek table.
+async fn find_frames(block: &DecryptedBlock, range: &Range<u64>) -> io::Result<Range<u64>> {
+    let segment = block.segment;
     if *range == (0..segment.plain.size) || range.is_empty() {
-        return Ok(0..segment.block.size);
+        return Ok(0..segment.decrypted_size());
     }
-    let seek_table = stream::read(source.clone(), compression::entries_of(segment)).boxed_local();
+    let seek_table = block.read(compression::entries_of(segment));
     let entries = seek_table.map_ok(Vec::from).try_concat().await?;
     compression::frames_of(segment, &entries, range)
 }
@@ -103,14 +90,14 @@ impl Decoder {
 
         // The last frame of a block may be shorter than `FRAME`.
         let frame_start = self.rest.start - self.rest.start % FRAME as u64;
-        let plain_length = at_most(self.plain_size - frame_start, FRAME);
+        let plain_length = at_most(self.block.segment.plain.size - frame_start, FRAME);
         let plain = compression::decompress(&self.buffer[..frame_length], plain_length)?;
 
         let start = at_most(self.rest.start - frame_start, FRAME);
         let end = at_most(self.rest.end - frame_start, FRAME);
         let wanted = plain.slice(start..end);
         let cost = plain.len() + self.buffer.capacity();
-        let charged = self.budget.charge(wanted.clone(), cost);
+        let charged = self.block.budget.charge(wanted.clone(), cost);
         let must_save_memory = charged.is_none();
         let chunk = charged.unwrap_or_else(|| {
             Bytes::copy_from_slice(&wanted[..at_most(SMALL_CHUNK, wanted.len())])
@@ -121,7 +108,7 @@ impl Decoder {
             self.buffer.advance(frame_length);
             self.frames.start += frame_length as u64;
         }
-        if must_save_memory && self.source.is_local() {
+        if must_save_memory && self.block.source.is_local() {
             self.stored = None;
             self.buffer = BytesMut::new();
         }
@@ -130,9 +117,9 @@ impl Decoder {
 
     /// Reads stored chunks until the buffer begins with a complete frame, and returns its length.
     async fn buffer_frame(&mut self) -> io::Result<usize> {
-        let stored = self.stored.get_or_insert_with(|| {
-            stream::read(self.source.clone(), self.frames.clone()).boxed_local()
-        });
+        let stored = self
+            .stored
+            .get_or_insert_with(|| self.block.read(self.frames.clone()));
         loop {
             if let Some(length) = compression::frame_length(&self.buffer)? {
                 return Ok(length);
@@ -147,8 +134,11 @@ impl Decoder {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::{Block, ContentHash};
+    use gossip_cdn_protocol::model::encryption::{DataKey, Keyring};
+    use gossip_cdn_protocol::model::owner::OwnerId;
+    use gossip_cdn_protocol::{BlobId, Block, ContentHash};
 
+    use super::super::stream::{ChunkBudget, Source};
     use super::*;
     use crate::compression::SeekTable;
 
@@ -172,7 +162,38 @@ mod tests {
             hash: ContentHash::of(&stored),
             size: stored.len() as u64,
         };
-        (stored.into(), Segment { block, plain })
+        let segment = Segment {
+            plain,
+            ..block.into()
+        };
+        (stored.into(), segment)
+    }
+
+    fn keyring() -> Keyring {
+        let key = DataKey::of_owner(&[1; 32].into());
+        Keyring::new(OwnerId::FOUNDER, Some(key), &[].into(), &Default::default())
+    }
+
+    fn encrypted(stored: &[u8], segment: Segment) -> (Bytes, Segment) {
+        let mut encryptor = keyring().block_encryptor([1; 16]).unwrap();
+        let stored = [encryptor.update(stored), encryptor.last_chunk()].concat();
+        let block = Block {
+            hash: ContentHash::of(&stored),
+            size: stored.len() as u64,
+        };
+        let segment = encryptor.segment(block, segment.plain, segment.is_compressed());
+        (stored.into(), segment)
+    }
+
+    fn in_memory(stored: &Bytes, segment: Segment, budget: ChunkBudget) -> DecryptedBlock {
+        let blob = BlobId::random(OwnerId::FOUNDER, [0; 16]);
+        let key_of = |block| keyring().block_key(blob, &block).unwrap().into();
+        DecryptedBlock {
+            source: Source::Memory(stored.clone()),
+            segment,
+            key: segment.encryption.map(key_of),
+            budget,
+        }
     }
 
     async fn bytes_of(
@@ -181,10 +202,8 @@ mod tests {
         range: Range<usize>,
     ) -> io::Result<Vec<u8>> {
         read(
-            Source::Memory(stored.clone()),
-            segment,
+            in_memory(stored, segment, ChunkBudget::default()),
             range.start as u64..range.end as u64,
-            &ChunkBudget::default(),
         )
         .map_ok(Vec::from)
         .try_concat()
@@ -196,9 +215,8 @@ mod tests {
         let text = text();
         let (stored, segment) = compressed(&text, FRAME);
         for range in [0..text.len(), FRAME - 1..2 * FRAME + 1] {
-            let source = Source::Memory(stored.clone());
             let wanted = range.start as u64..range.end as u64;
-            let stream = read(source, segment, wanted, &ChunkBudget::used_up());
+            let stream = read(in_memory(&stored, segment, ChunkBudget::used_up()), wanted);
             let chunks: Vec<_> = stream.try_collect().await.unwrap();
             assert!(chunks.iter().all(|it| it.len() as u64 <= SMALL_CHUNK));
             assert!(chunks.concat() == text[range]);
@@ -231,6 +249,28 @@ mod tests {
                     "{start}..{end}"
                 );
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn every_range_around_the_chunks_and_frames_of_an_encrypted_block_has_its_plain_bytes() {
+        let text = text();
+        let (compressed, segment) = compressed(&text, FRAME);
+        let borders = [1, 16_368, 8 * 16_368, FRAME, 2 * FRAME, text.len() - 1];
+        let edges = borders.map(|at| [at - 1, at, at + 1]).concat();
+        for (stored, segment) in [
+            encrypted(&compressed, segment),
+            encrypted(&text, segment.plain.into()),
+        ] {
+            for &start in &edges {
+                for &end in edges.iter().filter(|end| **end >= start) {
+                    let read = bytes_of(&stored, segment, start..end).await.unwrap();
+                    assert!(read == text[start..end], "{start}..{end}");
+                }
+            }
+            let truncated = stored.slice(..stored.len() - (16 << 10));
+            let result = bytes_of(&truncated, segment, 0..text.len()).await;
+            assert!(result.is_err());
         }
     }
 

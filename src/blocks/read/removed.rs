@@ -4,33 +4,38 @@
 //! passed on from any member.
 
 use std::io;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::Block;
 use gossip_cdn_protocol::model::blocks::Segment;
-use gossip_cdn_protocol::model::item::RecordKey;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_runtime::peers::RemoteReader;
 use gossip_cdn_server::write_queue::Ticket;
 
+use super::decrypted::Chunks;
 use super::sequence::read_error;
 use super::{File, Opened, Reader, plain};
 use crate::local::LocalBlock;
 use crate::{Error, Kept, Target};
 
-type Chunks = LocalBoxStream<'static, io::Result<Bytes>>;
-
 impl Reader {
     /// Streams a file that no record needs to name. The stream yields all its bytes, or ends with
     /// an error.
-    pub fn read_removed(&self, file: &File) -> Chunks {
+    pub fn read_removed(&self, file: &File) -> LocalBoxStream<'static, io::Result<Bytes>> {
         let reader = self.clone();
-        let key = file.key;
+        let file = Rc::new(file.clone());
         let blocks = stream::iter(Vec::from_iter(file.extent.segments())).then(move |segment| {
             let reader = reader.clone();
-            async move { reader.open_removed(key, segment).await.map_err(read_error) }
+            let file = Rc::clone(&file);
+            async move {
+                reader
+                    .open_removed(&file, segment)
+                    .await
+                    .map_err(read_error)
+            }
         });
         blocks.try_flatten().boxed_local()
     }
@@ -44,12 +49,12 @@ impl Reader {
         target: Target,
     ) -> Result<Kept, Error> {
         let mut kept = if let Some(segment) = file.extent.only_segment() {
-            let block = self.stage(ticket, file.key, segment.block, target).await?;
+            let block = self.stage(ticket, file, segment.block, target).await?;
             Kept::here(file.extent.clone(), block)
         } else {
             let mut parts = self.blocks().part_writer(target)?;
             for segment in file.extent.segments() {
-                let block = self.stage(ticket, file.key, segment.block, target).await?;
+                let block = self.stage(ticket, file, segment.block, target).await?;
                 parts.add(segment, block, ticket.take_place()).await?;
             }
             parts.finish().await?
@@ -63,7 +68,7 @@ impl Reader {
     async fn stage(
         &self,
         ticket: &Ticket,
-        key: RecordKey,
+        file: &File,
         block: Block,
         target: Target,
     ) -> Result<LocalBlock, Error> {
@@ -74,7 +79,7 @@ impl Reader {
             .upload_piece(block.hash, blocks.staging_for(target));
         blocks.book_for_restore(&mut upload, block.size).await?;
 
-        let mut chunks = Box::pin(self.open_removed(key, block.into())).await?;
+        let mut chunks = Box::pin(self.open_removed(file, block.into())).await?;
         while let Some(chunk) = upload.wait_for(chunks.next()).await.map_err(disk_error)? {
             let chunk = chunk.map_err(|_| Error::NoHolder)?;
             ticket.on_bytes(chunk.len());
@@ -91,8 +96,8 @@ impl Reader {
             .map_err(disk_error)
     }
 
-    /// Opens the plain bytes of one block, which was in the record `key`.
-    async fn open_removed(&self, key: RecordKey, segment: Segment) -> Result<Chunks, Error> {
+    /// Opens the plain bytes of one block of `file`.
+    async fn open_removed(&self, file: &File, segment: Segment) -> Result<Chunks, Error> {
         let block = segment.block;
         if block.size == 0 {
             return Ok(stream::empty().boxed_local());
@@ -101,7 +106,7 @@ impl Reader {
         let stored_range = plain::first_needed(segment, &range);
         let source = if let Some(copy) = self.blocks().store.block(block.hash)?
             && let Ok(opened) = self
-                .open_stored(Missing::new(block, key), Some(copy), 0)
+                .open_stored(Missing::new(block, file.key), Some(copy), 0)
                 .await
         {
             opened.source
@@ -112,11 +117,7 @@ impl Reader {
         } else {
             self.open_combined(block, stored_range).await?
         };
-        Ok(plain::read(
-            source,
-            segment,
-            range,
-            &self.blocks().budgets.chunks,
-        ))
+        let block = file.decrypted(source, segment, &self.blocks().budgets.chunks);
+        Ok(plain::read(block.map_err(Error::Disk)?, range))
     }
 }

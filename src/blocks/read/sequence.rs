@@ -13,7 +13,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::LocalBoxStream;
 use futures_util::{Stream, TryStreamExt as _};
 use gossip_cdn_protocol::model::blocks::Segment;
 use gossip_cdn_protocol::store::Missing;
@@ -22,6 +21,7 @@ use gossip_cdn_runtime::peers::{self, Announcement, MAX_ANNOUNCED};
 use gossip_cdn_store::BlockGuard;
 use tokio::time::Instant;
 
+use super::decrypted::Chunks;
 use super::stream::Source;
 use super::{File, Reader, plain};
 use crate::Error;
@@ -66,7 +66,7 @@ struct Progress {
     /// The blocks that are left. The first one is being read.
     steps: VecDeque<Step>,
     /// The chunks of the first block, once it is open.
-    chunks: Option<LocalBoxStream<'static, io::Result<Bytes>>>,
+    chunks: Option<Chunks>,
     /// When the other nodes are next told of this read.
     announce_at: Instant,
     /// The latest announcement. Dropping it would cancel its calls.
@@ -87,6 +87,14 @@ fn guarded_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<
         });
     }
     steps
+}
+
+impl Step {
+    /// Streams the wanted bytes of this block of `file`, which `source` supplies.
+    fn read(&self, reader: &Reader, file: &File, source: Source) -> io::Result<Chunks> {
+        let block = file.decrypted(source, self.segment, &reader.blocks().budgets.chunks)?;
+        Ok(plain::read(block, self.range.clone()))
+    }
 }
 
 impl ReadStart {
@@ -146,15 +154,10 @@ impl Sequence {
         let steps = guarded_steps(&self.reader, &self.file, &range);
         let opened_segment = self.first_steps.take().pop_front().map(|step| step.segment);
 
+        // After an error here, the block is opened again, and the stream reports that error.
         let chunks = match steps.front() {
             Some(step) if Some(step.segment) == opened_segment => {
-                let budget = &self.reader.blocks().budgets.chunks;
-                Some(plain::read(
-                    opened_source,
-                    step.segment,
-                    step.range.clone(),
-                    budget,
-                ))
+                step.read(&self.reader, &self.file, opened_source).ok()
             }
             Some(_) | None => None,
         };
@@ -182,9 +185,8 @@ impl Progress {
                 Some(chunks) => chunks,
                 None => {
                     let source = Box::pin(self.open(step)).await.map_err(read_error)?;
-                    let budget = &self.reader.blocks().budgets.chunks;
-                    let chunks = plain::read(source, step.segment, step.range.clone(), budget);
-                    self.chunks.insert(chunks)
+                    self.chunks
+                        .insert(step.read(&self.reader, &self.file, source)?)
                 }
             };
             let chunk = chunks.try_next().await?;

@@ -1,7 +1,7 @@
 //! Writes one block of an upload to the store, compressed if its first frame shrinks enough.
 //!
 //! The stored bytes depend only on the plain ones, not on how they arrive. So equal uploads still
-//! share their blocks.
+//! share their blocks, unless they are encrypted. Encryption comes last, just before the store.
 //!
 //! A frame is compressed on the blocking pool while the next one arrives.
 
@@ -13,12 +13,15 @@ use bytes::Bytes;
 use gossip_cdn_platform::stage::Chunks;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::blocks::Segment;
+use gossip_cdn_protocol::model::encryption::BlockEncryptor;
+use gossip_cdn_protocol::{Block, ContentHash};
 use gossip_cdn_store::Upload;
 use tokio::task::{JoinError, JoinHandle};
 
-use super::MayCompress;
+use super::Processing;
 use crate::compression::{self, FRAME, SeekTable};
 use crate::local::LocalBlock;
+use crate::parts::random;
 use crate::room::RoomWait;
 use crate::{Blocks, Error, Target};
 
@@ -26,12 +29,20 @@ use crate::{Blocks, Error, Target};
 pub(super) struct BlockWriter<'a> {
     blocks: &'a Blocks,
     target: Target,
-    may_compress: MayCompress<'a>,
+    processing: Processing<'a>,
+    encryption: Option<Box<Encryption>>,
     upload: Upload,
     encoding: Encoding,
     /// The plain bytes of the next frame: less than [`FRAME`].
     pending: Chunks,
     plain_size: u64,
+}
+
+/// The encryption of a block that is arriving.
+struct Encryption {
+    encryptor: BlockEncryptor,
+    /// Hashes the plain bytes of a block that is not compressed.
+    plain: blake3::Hasher,
 }
 
 enum Encoding {
@@ -48,22 +59,38 @@ type Encoded = (Vec<u8>, Encoding);
 
 impl<'a> BlockWriter<'a> {
     /// Begins an empty block.
-    pub(super) fn new(blocks: &'a Blocks, target: Target, may_compress: MayCompress<'a>) -> Self {
+    pub(super) fn new(
+        blocks: &'a Blocks,
+        target: Target,
+        processing: Processing<'a>,
+    ) -> Result<Self, Error> {
+        let mut encryption = None;
+        if let Some(keyring) = &processing.keyring {
+            encryption = Some(Box::new(Encryption {
+                encryptor: keyring.block_encryptor(random()?).map_err(Error::Key)?,
+                plain: blake3::Hasher::new(),
+            }));
+        }
         let upload = blocks.store.upload_with(blocks.staging_for(target));
-        Self {
+        Ok(Self {
             blocks,
             target,
-            may_compress,
+            processing,
+            encryption,
             upload,
             encoding: Encoding::Undecided,
             pending: Chunks::default(),
             plain_size: 0,
-        }
+        })
     }
 
     /// Returns a writer for the next block of the same file.
-    pub(super) fn successor(&self) -> Self {
-        Self::new(self.blocks, self.target, self.may_compress)
+    pub(super) fn successor(&self) -> Result<Self, Error> {
+        Self::new(self.blocks, self.target, self.processing.clone())
+    }
+
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.encryption.is_some()
     }
 
     pub(super) fn plain_size(&self) -> u64 {
@@ -119,7 +146,7 @@ impl<'a> BlockWriter<'a> {
         let table = match replace(&mut self.encoding, Encoding::Plain) {
             Encoding::Compressed(table) => Some(table),
             // Try to compress the first frame, if it is full. There is no seek table yet.
-            Encoding::Undecided if size == FRAME && (self.may_compress)()? => None,
+            Encoding::Undecided if size == FRAME && (self.processing.may_compress)()? => None,
             Encoding::Undecided | Encoding::Plain => return self.append_pending().await,
             Encoding::Busy(_) => unreachable!("the previous frame has just been stored"),
         };
@@ -160,9 +187,23 @@ impl<'a> BlockWriter<'a> {
         Ok(())
     }
 
+    /// Encrypts `bytes` if the block is encrypted, and stores them.
+    async fn append(&mut self, mut bytes: Bytes) -> Result<(), Error> {
+        if let Some(encryption) = &mut self.encryption {
+            if matches!(self.encoding, Encoding::Plain) {
+                encryption.plain.update(&bytes);
+            }
+            bytes = encryption.encryptor.update(&bytes).into();
+        }
+        self.store(bytes).await
+    }
+
     /// Reserves disk space for `bytes`, and writes them to the store. Waits if the disk is full
     /// only for the moment.
-    async fn append(&mut self, bytes: Bytes) -> Result<(), Error> {
+    async fn store(&mut self, bytes: Bytes) -> Result<(), Error> {
+        if bytes.is_empty() {
+            return Ok(());
+        }
         let new_size = self.upload.size() + bytes.len() as u64;
         let mut room_wait = RoomWait::default();
         while let Err(error) = self.upload.book(bytes.len() as u64).await {
@@ -188,16 +229,34 @@ impl<'a> BlockWriter<'a> {
             self.append(table_bytes).await?;
             decompressed = Some(plain);
         }
+        if let Some(encryption) = &mut self.encryption {
+            let last_chunk = encryption.encryptor.last_chunk();
+            self.store(last_chunk.into()).await?;
+        }
 
         let size = self.upload.size();
         let disk_error = |error| self.blocks.disk_error(error, size);
         let staged = self.upload.stage().await.map_err(disk_error)?;
-        let segment = Segment {
-            block: staged.block(),
-            plain: decompressed.unwrap_or(staged.block()),
+        let segment = match &self.encryption {
+            Some(encryption) => encryption.segment(staged.block(), decompressed),
+            None => Segment {
+                plain: decompressed.unwrap_or(staged.block()),
+                ..staged.block().into()
+            },
         };
         let block = LocalBlock::uploaded(self.blocks, staged, self.target).await;
         Ok((segment, block.map_err(disk_error)?))
+    }
+}
+
+impl Encryption {
+    /// Describes the finished `block`. `decompressed` are its plain bytes if it is compressed.
+    fn segment(&self, block: Block, decompressed: Option<Block>) -> Segment {
+        let plain = decompressed.unwrap_or_else(|| Block {
+            hash: ContentHash(self.plain.finalize().into()),
+            size: self.plain.count(),
+        });
+        self.encryptor.segment(block, plain, decompressed.is_some())
     }
 }
 

@@ -11,10 +11,12 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use gossip_cdn_schema::backup::{CatalogEntry, piece_path};
+use gossip_cdn_model::Block;
+use gossip_cdn_schema::backup::CatalogEntry;
 use gossip_cdn_schema::keys::is_folder;
 use serde_json::json;
 
+use super::blocks::{open_decrypted, plain_blocks};
 use super::folder::{Scratch, create_private_dir, verify_piece};
 use super::source::{Source, SourceArgs, folder_prefix};
 use crate::Outcome;
@@ -131,7 +133,12 @@ fn extract(
 ) -> Result<PathBuf, CommandError> {
     let path = destination.path_of(file)?;
     let write_error = |error| CommandError::of_file("write", &path, &error);
-    if path.is_file() && holds(&path, file).map_err(write_error)? {
+    let plain_blocks = plain_blocks(file).map_err(|error| {
+        CommandError::Failed(format!(
+            "it cannot be decrypted, because the node that made this backup lacked its key ({error})"
+        ))
+    })?;
+    if path.is_file() && holds(&path, &plain_blocks).map_err(write_error)? {
         return Ok(path);
     }
     check_absent(&path)?;
@@ -149,7 +156,7 @@ fn extract(
             damaged()
         });
     }
-    if !holds(draft, file).map_err(write_error)? {
+    if !holds(draft, &plain_blocks).map_err(write_error)? {
         return Err(damaged());
     }
 
@@ -174,7 +181,7 @@ fn check_absent(path: &Path) -> Result<(), CommandError> {
 fn assemble(file: &CatalogEntry, pieces: &Path, draft: &Path) -> io::Result<()> {
     let mut output = File::create(draft)?;
     for segment in file.segments() {
-        let piece = File::open(piece_path(pieces, segment.block.hash))?;
+        let piece = open_decrypted(file, segment, pieces)?;
         let size = segment.plain.size;
         if segment.is_compressed() {
             io::copy(&mut zstd::Decoder::new(piece)?.take(size), &mut output)?;
@@ -185,16 +192,16 @@ fn assemble(file: &CatalogEntry, pieces: &Path, draft: &Path) -> io::Result<()> 
     output.sync_data()
 }
 
-/// Returns whether the local file at `path` has exactly the bytes of `file`.
-fn holds(path: &Path, file: &CatalogEntry) -> io::Result<bool> {
+/// Returns whether the local file at `path` consists of exactly these `blocks`.
+fn holds(path: &Path, blocks: &[Block]) -> io::Result<bool> {
     let local = File::open(path)?;
-    if local.metadata()?.len() != file.size {
+    if local.metadata()?.len() != blocks.iter().map(|block| block.size).sum::<u64>() {
         return Ok(false);
     }
-    for segment in file.segments() {
+    for block in blocks {
         let mut hasher = blake3::Hasher::new();
-        hasher.update_reader((&local).take(segment.plain.size))?;
-        if hasher.finalize() != segment.plain.hash.0 {
+        hasher.update_reader((&local).take(block.size))?;
+        if hasher.finalize() != block.hash.0 {
             return Ok(false);
         }
     }

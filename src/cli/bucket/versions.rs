@@ -17,6 +17,11 @@ use crate::error::CommandError;
 use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, printable};
 
+const ENCRYPTION_NOTE: &str = "New files are encrypted from now on. To encrypt a file that is there \
+    already, copy it onto itself with an S3 client; its earlier versions and the trash stay as \
+    they are. The key comes from the network secret, so keep what `gossip-cdn secret` prints in a \
+    safe place: without a node, the secret or a backup, nobody can read these files.";
+
 /// Arguments of `bucket set`.
 #[derive(Debug, Args)]
 pub(super) struct SetArgs {
@@ -44,6 +49,10 @@ pub(super) struct SetArgs {
     /// Whether new files are compressed on disk, if that saves space
     #[arg(long, value_name = "true|false", value_parser = clap::builder::BoolishValueParser::new())]
     compression: Option<bool>,
+    /// Whether new files are encrypted, so that guests and the thieves of disks cannot read them.
+    /// Existing files do not change
+    #[arg(long, value_name = "true|false", value_parser = clap::builder::BoolishValueParser::new())]
+    encryption: Option<bool>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -83,21 +92,27 @@ pub(super) async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), Comma
         ("public_uploads", to_text(arguments.public_uploads)),
         ("ignore_acls", to_text(arguments.ignore_acls)),
         ("compression", to_text(arguments.compression)),
+        ("encryption", to_text(arguments.encryption)),
     ];
     let bucket =
         read_or_change_settings(screen, arguments.connection, &arguments.bucket, &settings).await?;
 
     let text = format!(
         "keep-versions={} max-retention={} public-uploads={} ignore-acls={} compression={} \
-         trash={}",
+         encryption={} trash={}",
         printable(&bucket.keep_versions),
         printable(&bucket.max_retention),
         bucket.public_uploads,
         bucket.ignore_acls,
         bucket.compression,
+        bucket.encryption,
         printable(&bucket.trash)
     );
-    screen.show(&json!(bucket), &text)
+    screen.show(&json!(bucket), &text)?;
+    if arguments.encryption == Some(true) {
+        screen.note(ENCRYPTION_NOTE);
+    }
+    Ok(())
 }
 
 /// Puts a folder back to an earlier time, and prints how many files were restored and deleted.

@@ -286,6 +286,13 @@ fn check_old_secret(standing: &Standing, known: &Members) -> Option<Finding> {
         .filter(|member| member.outdated)
         .map(|member| member.address.clone())
         .collect();
+    if standing.keys.unsaved {
+        let detail = "the old network secret still counts, and only it opens what was encrypted \
+                      before";
+        let remedy = "keep GOSSIP_CDN_OLD_SECRET until a majority of the voters is running, and \
+                      this warning has changed";
+        return Some(Finding::warning("secret", detail, remedy));
+    }
     if outdated_addresses.is_empty() {
         let detail = "the old network secret still counts; all members have the new one";
         let remedy = "restart your nodes one at a time without GOSSIP_CDN_OLD_SECRET";

@@ -200,7 +200,9 @@ fn key_table(page: KeysResponse) -> String {
         rows.push(vec![String::new(), "folder".into(), folder]);
     }
     for object in page.objects {
-        rows.push(vec![object.created, bytes(object.size), object.key]);
+        let mut row = vec![object.created, bytes(object.size), object.key];
+        row.extend(object.encrypted.then(|| "encrypted".to_owned()));
+        rows.push(row);
     }
     table(&rows)
 }

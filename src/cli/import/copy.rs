@@ -28,8 +28,8 @@ const ENCRYPTION: &str = "x-amz-server-side-encryption";
 /// The headers that show a feature which a copy loses, each with the description of that loss.
 const NOT_KEPT: [(&str, &str); 2] = [
     (
-        ENCRYPTION,
-        "server-side encryption: the copies are stored unencrypted",
+        "x-amz-server-side-encryption-aws-kms-key-id",
+        "keys from a key server: the copies are encrypted with this network's key",
     ),
     ("x-amz-website-redirect-location", "redirects of objects"),
 ];
@@ -280,6 +280,9 @@ impl Copier<'_> {
 
         let mut headers = self.metadata_headers(download);
         headers.extend(annotation_headers(annotations));
+        if download.headers().contains_key(ENCRYPTION) {
+            headers.push((ENCRYPTION.into(), "AES256".into()));
+        }
         if let Some(acl) = acl {
             headers.push((OWN_ACL.into(), acl.name().into()));
         }

@@ -43,6 +43,10 @@ const UNSUPPORTED: [&str; 3] = ["replication", "website", "logging"];
 const EXCLUSIONS: [&str; 2] = ["ExcludedPrefixes", "ExcludeFolders"];
 /// The settings that publish or delete objects. The copy of one must not outlast its original.
 const HAZARDOUS: [&str; 2] = ["policy", "lifecycle"];
+/// The setting that takes the place of encryption with a key server.
+const OWN_ENCRYPTION: &str = "<ServerSideEncryptionConfiguration><Rule>\
+    <ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>\
+    </ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>";
 const HAS_OWN_OBJECTS: &str = "the bucket has objects that were written here";
 const MAY_BE_OUTDATED: &str =
     "it could publish copies that the source has since deleted or made private";
@@ -96,6 +100,10 @@ impl Merge<'_> {
                 losses.push(format!("its policy, so that makes nothing public: {why}"));
                 // Merge an empty policy, so that the copy of an earlier policy is removed.
                 document.clear();
+            }
+            if name == "encryption" && document.contains("aws:kms") {
+                losses.push("its key server: this network's key encrypts the bucket".to_owned());
+                OWN_ENCRYPTION.clone_into(&mut document);
             }
             if name == "notification"
                 && let Some(webhook) = missing_webhook(target, &document).await

@@ -13,14 +13,16 @@ pub(crate) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> Str
             Some(1) => "1 copy".to_owned(),
             Some(count) => format!("{count} copies"),
         };
-        rows.push(vec![
+        let mut row = vec![
             blob.id.clone(),
             blob.created.clone(),
             blob.size.map(bytes).unwrap_or_default(),
             copies,
             blob.media_type.clone().unwrap_or_default(),
             name_of(&blob.file_name, &blob.bucket, &blob.key),
-        ]);
+        ];
+        row.extend(blob.encrypted.then(|| "encrypted".to_owned()));
+        rows.push(row);
     }
     table(&rows)
 }

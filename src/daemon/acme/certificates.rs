@@ -1,9 +1,9 @@
 //! The certificates that a node has at the moment, by their names, and their files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::io;
 
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::encryption::FolderKeys;

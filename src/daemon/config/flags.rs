@@ -364,15 +364,6 @@ pub struct NodeArgs {
         help_heading = "Access"
     )]
     pub(super) apply: Option<PathBuf>,
-    /// Declare that the disks of all nodes are encrypted, so that S3 clients may ask for
-    /// server-side encryption (AES256)
-    #[arg(
-        long,
-        env = "GOSSIP_CDN_ENCRYPTED_DISKS",
-        value_parser = BoolishValueParser::new(),
-        help_heading = "Storage"
-    )]
-    pub(super) encrypted_disks: bool,
     /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs.
     /// Use for one start only
     #[serde(skip)]
@@ -620,7 +611,6 @@ impl NodeArgs {
             public_blobs: self.public_blobs || file.public_blobs,
             plain_keys: self.plain_keys || file.plain_keys,
             apply: self.apply.or(file.apply),
-            encrypted_disks: self.encrypted_disks || file.encrypted_disks,
             new_key: self.new_key,
             max_blob: self.max_blob.or(file.max_blob),
             max_uploads: self.max_uploads.or(file.max_uploads),

@@ -40,7 +40,8 @@ impl Edge {
         let acme_settings = config.acme.clone();
         let certificates = ClientCertificates {
             provided: certificate,
-            acme: acme_settings.map(|settings| Certificates::new(settings, dir, config.folder_keys())),
+            acme: acme_settings
+                .map(|settings| Certificates::new(settings, dir, config.folder_keys())),
         };
 
         let traffic = Traffic::open(dir, config.has_statistics);

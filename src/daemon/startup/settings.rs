@@ -60,7 +60,6 @@ pub(super) fn for_service(
         root_key: config.key.as_ref().and_then(|key| key.root.clone()),
         buckets: config.buckets.clone(),
         plain_keys: config.plain_keys,
-        encrypted_disks: config.encrypted_disks,
         unapplied,
         client_timeout: config.client_timeout,
         own_names: config.api_host_names(&advertised.url),
@@ -70,7 +69,11 @@ pub(super) fn for_service(
 
 /// Returns the admin key of a locked node, or `None` for an open node. A node whose disk is full
 /// starts without an admin key too, because it can still serve reads.
-fn load_or_create_admin_key(config: &NodeConfig, dir: &Path, identity: Identity) -> Option<AdminKey> {
+fn load_or_create_admin_key(
+    config: &NodeConfig,
+    dir: &Path,
+    identity: Identity,
+) -> Option<AdminKey> {
     let public_key = identity.credentials()?.key.public();
     let node = NodeId::from_public_key(&public_key.0);
     match AdminKey::load_or_create(dir, node, &config.folder_keys()) {

@@ -129,9 +129,12 @@ pub(crate) fn add_content_headers(
     }
 
     if policy == ContentPolicy::Site {
-        // The hash identifies the content when the site's response is compressed.
-        let content = Content::of_payload(payload.verified_hash(), payload.size);
-        response.extensions_mut().insert(content);
+        // The hash identifies the content when the site's response is compressed. That form is
+        // cached on disk, so an encrypted file must not have one.
+        if !payload.is_encrypted() {
+            let content = Content::of_payload(payload.verified_hash(), payload.size);
+            response.extensions_mut().insert(content);
+        }
     } else if representation.has_conflict {
         let link = header_value(format_args!(
             "</blobs/{blob}/versions>; rel=\"version-history\""

@@ -404,6 +404,13 @@ async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Erro
     let (kind, mut detector) = metadata_of(upload, &target, expires)?;
     let author = auth::principal(request);
     let object = target.object.as_deref();
+    let plan = match object {
+        Some(object) => service.encryption.plan_object(object, false)?,
+        None => {
+            let is_public = matches!(&kind, PayloadKind::Blob(blob) if blob.is_public);
+            service.encryption.plan_blob(target.blob, is_public)?
+        }
+    };
     let length = body::content_length(headers);
     service.blobs.check_size(length.unwrap_or(0))?;
     let quotas = &service.blobs.quotas;
@@ -427,7 +434,7 @@ async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Erro
     let destination = service.blobs.target(target.blob, bucket, &options)?;
     let kept = service
         .blobs
-        .receive(&ticket, destination, object, Shape::DigestedFile, chunks)
+        .receive(&ticket, destination, plan, Shape::DigestedFile, chunks)
         .await?;
     check_digest(&expected_digests, kept.sha256)?;
 

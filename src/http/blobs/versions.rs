@@ -41,6 +41,7 @@ pub(crate) async fn versions(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let record = service.blobs.record(blob).await?.unwrap_or_default();
+    let record = service.encryption.for_display(blob, record);
     let winner = record.winner().ok_or(Error::UnknownBlob)?;
     // The payload gives the URL its bucket and key. Such a URL always names an object of this
     // node's owner, so leave the payload out for another owner's object, which then gets a URL by

@@ -92,6 +92,7 @@ mod tests {
             size: 10,
             media_type: String::new(),
             kind: Default::default(),
+            encryption: Default::default(),
         };
         let framing = Framing::new(&payload, "text/plain", vec![0..2, 9..10]);
         let length = framing.length();

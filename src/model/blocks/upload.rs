@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::bucket::Incarnation;
+use crate::encryption::{Details, Encrypted};
 use crate::ids::BlobId;
 use crate::is_default;
 use crate::object::checksum::{Algorithm, Checksum, ChecksumType};
@@ -45,6 +46,9 @@ pub struct Upload {
     /// The key whose limit on unfinished uploads this upload counts against; `None` at an open
     /// node.
     pub charged_to: Option<ChargedKey>,
+    /// Present if the object will be encrypted. The record then has its headers only here.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub encrypted: Option<Encrypted<Details>>,
 }
 
 /// The access key that began a multipart upload.

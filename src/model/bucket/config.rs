@@ -73,9 +73,9 @@ pub struct BucketConfig {
     /// and expects back.
     #[serde(skip_serializing_if = "is_default")]
     pub transition_minimum: Option<String>,
-    /// Whether a client has asked for encryption by default. The disks provide it, for all buckets.
+    /// Whether all new objects are encrypted; `None` if the settings of the owner decide.
     #[serde(skip_serializing_if = "is_default")]
-    pub wants_encryption: bool,
+    pub encryption: Option<bool>,
     /// Whether new objects are stored as they are, even if compression would save space.
     #[serde(skip_serializing_if = "is_default")]
     pub is_uncompressed: bool,
@@ -278,7 +278,10 @@ impl BucketConfig {
             max_retention_days,
             lifecycle: self.lifecycle,
             transition_minimum: self.transition_minimum,
-            wants_encryption: self.wants_encryption || other.wants_encryption,
+            // The settings of the owner may be stricter than `false`, but not than `true`.
+            encryption: std::cmp::max_by_key(self.encryption, other.encryption, |setting| {
+                setting.map_or(1, |is_on| 2 * u8::from(is_on))
+            }),
             is_uncompressed: self.is_uncompressed,
             trash: std::cmp::max_by_key(self.trash, other.trash, |period| {
                 period.unwrap_or_default()

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::encryption::{Encrypted, FileSummary};
 use crate::is_default;
 use crate::object::version_id::ObjectVersionId;
 use crate::time::WallTime;
@@ -84,6 +85,9 @@ pub struct BucketEvent {
     /// The size in bytes, the entity tag and the media type, unless the write is a delete.
     #[serde(default, skip_serializing_if = "is_default")]
     pub content: Option<(u64, String, String)>,
+    /// Has the real entity tag, if the object is encrypted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub encrypted: Option<Encrypted<FileSummary>>,
 }
 
 /// Returns whether a webhook may have this name.

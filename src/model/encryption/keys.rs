@@ -216,6 +216,11 @@ impl Keyring {
         keyring
     }
 
+    /// Returns the owner of these keys.
+    pub fn owner(&self) -> OwnerId {
+        self.owner
+    }
+
     /// Returns the key with which this node encrypts.
     pub fn current(&self) -> Result<&DataKey, KeyError> {
         self.current.as_ref().ok_or(KeyError::NoKey)

@@ -48,6 +48,10 @@ pub struct OwnerSettings {
     /// period.
     #[serde(skip_serializing_if = "is_default")]
     pub trash: Option<TrashPeriod>,
+    /// Whether new files are encrypted: those in buckets that do not say otherwise, and the private
+    /// ones outside buckets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub encrypts: bool,
     /// The fingerprints of the setup files that were applied, the latest last. In a closed network,
     /// they are keyed hashes.
     #[serde(skip_serializing_if = "is_default")]
@@ -162,6 +166,7 @@ impl OwnerSettings {
             };
             merged.webhooks.extend(settings.webhooks.clone());
             merged.trash = settings.trash.or(merged.trash);
+            merged.encrypts |= settings.encrypts;
             merged.hosts.merge(&settings.hosts);
             merged.domains.extend(settings.domains.clone());
             merged.withheld.extend(&settings.withheld);

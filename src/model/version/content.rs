@@ -16,6 +16,7 @@ use super::{MAX_SIZE, MAX_TEXT, Malformed};
 use crate::blocks::upload::{Upload, UploadPart};
 use crate::blocks::{Block, BlockList, Extent};
 use crate::bucket::BucketSettings;
+use crate::encryption::PayloadEncryption;
 use crate::ids::{BlobId, ContentHash, Sha256Digest};
 use crate::is_default;
 use crate::object::archive::DeleteMarker;
@@ -67,6 +68,10 @@ pub struct Payload {
     pub media_type: String,
     /// Whether the payload is a blob or an object, with the fields that only that kind has.
     pub kind: PayloadKind,
+    /// Whether the file is encrypted. Its record then has none of its digests and headers in plain
+    /// form, and a keyed `hash`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub encryption: PayloadEncryption,
 }
 
 /// The kinds of content that have bytes.
@@ -219,7 +224,10 @@ impl Content {
         }
         match self {
             Self::Tombstone => Ok(()),
-            Self::Payload(payload) => payload.validate_kind(),
+            Self::Payload(payload) => {
+                payload.validate_encryption(blob)?;
+                payload.validate_kind()
+            }
             Self::DeleteMarker(marker) => check_place(&marker.bucket, &marker.key),
             Self::Bucket(settings) => settings.validate(),
             Self::Upload(upload) => upload.object.validate(),
@@ -267,6 +275,14 @@ impl Content {
     }
 }
 
+/// Returns the entity tag of a file that has `hash`, and perhaps the `etag` of an S3 upload.
+pub(crate) fn entity_tag_of(etag: Option<&str>, hash: ContentHash) -> String {
+    match etag {
+        Some(etag) => etag.to_owned(),
+        None => format!("b3-{:032x}", u128::from_be_bytes(hash.tag())),
+    }
+}
+
 /// Checks the length and the characters of media types and file names.
 fn check_texts(texts: &[&str]) -> Result<(), Malformed> {
     if texts.iter().any(|text| text.len() > MAX_TEXT) {
@@ -288,11 +304,12 @@ impl Payload {
             list: extent.list,
             media_type,
             kind,
+            encryption: PayloadEncryption::None,
         }
     }
 
     /// Checks the fields that only an object or only a part has.
-    fn validate_kind(&self) -> Result<(), ObjectError> {
+    pub fn validate_kind(&self) -> Result<(), ObjectError> {
         match &self.kind {
             PayloadKind::Blob(_) => Ok(()),
             PayloadKind::Part(part) => part.validate(),
@@ -310,12 +327,11 @@ impl Payload {
     /// client's upload, or else `b3-` and the beginning of the hash. The hyphen shows clients that
     /// this is not an MD5.
     pub fn entity_tag(&self) -> String {
-        if let Some(object) = self.object()
-            && let Some(etag) = &object.etag
-        {
-            return etag.clone();
+        if let Some(fields) = self.encrypted_fields() {
+            return fields.keyed_tag();
         }
-        format!("b3-{:032x}", u128::from_be_bytes(self.hash.tag()))
+        let etag = self.object().and_then(|object| object.etag.as_deref());
+        entity_tag_of(etag, self.hash)
     }
 
     /// Returns the hash, the size and the blocks of this payload, without its metadata.
@@ -344,7 +360,8 @@ impl Payload {
     /// Returns the BLAKE3 hash of all bytes of this payload, if the uploader's node has computed
     /// it.
     pub fn blake3(&self) -> Option<ContentHash> {
-        (self.only_block().is_some() || self.sha256.is_some()).then_some(self.hash)
+        let is_of_bytes = self.only_block().is_some() || self.sha256.is_some();
+        (is_of_bytes && self.encrypted_fields().is_none()).then_some(self.hash)
     }
 
     /// Returns a hash that determines the bytes which a read returns. Use it as the key of a cache.

@@ -253,6 +253,7 @@ fn keeps_access(old: &BucketConfig, new: BucketConfig) -> bool {
         versioning: old.versioning,
         lifecycle: old.lifecycle.clone(),
         is_uncompressed: old.is_uncompressed,
+        encryption: old.encryption,
         trash: old.trash,
         events: old.events.clone(),
         tags: old.tags.clone(),

@@ -64,6 +64,7 @@ fn bereft() -> MemoryStore {
             size: 1,
             media_type: "text/plain".into(),
             kind: Default::default(),
+            encryption: Default::default(),
         };
         let clock = VectorClock::from_iter([(writer, stamp)]);
         let version = Version::new(stamp, writer, Content::Payload(payload), clock);

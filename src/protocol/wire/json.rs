@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::{Answer, Envelope, Request, TrashAnswer};
 use crate::model::blocks::upload::{Heir, Upload, UploadPart};
 use crate::model::bucket::BucketSettings;
+use crate::model::encryption::PayloadEncryption;
 use crate::model::object::Object;
 use crate::model::object::archive::{ArchiveLink, DeleteMarker};
 use crate::model::owner::system::SystemRecord;
@@ -63,5 +64,6 @@ impl_encode_and_decode!(
     Arc<UploadPart>,
     ArchiveLink,
     Box<Heir>,
+    PayloadEncryption,
     BTreeMap<String, String>,
 );

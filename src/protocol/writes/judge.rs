@@ -674,7 +674,7 @@ impl Judge {
             let Some(settings) = self.settings(cx, request, settings_id)? else {
                 return Err(Rejection::NoBucket.into());
             };
-            if !request.condition.fits_bucket(settings.incarnation) {
+            if !request.condition.fits_bucket(&settings) {
                 return Err(Rejection::NoBucket.into());
             }
         }

@@ -1,16 +1,17 @@
-//! Answers requests for server-side encryption. A node encrypts nothing itself, so it accepts them
-//! only if the operator has declared that the disks are encrypted.
+//! Server-side encryption with keys that the server manages (SSE-S3): its header, and the default
+//! of a bucket. Keys from a key server or from the client are refused.
 
+use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error};
 use crate::request::{Call, Request};
-use crate::response::OperationResult;
+use crate::response::{OperationResult, set_header};
 
 /// The header with which a client asks for encryption, and with which a response confirms it.
 pub(crate) const HEADER: &str = "x-amz-server-side-encryption";
 /// The only algorithm: encryption with keys that the server manages.
-pub(crate) const AES256: &str = "AES256";
+const AES256: &str = "AES256";
 
 /// Checks that the node can honour a request for server-side encryption with that algorithm.
 pub(crate) fn check(request: &Request, algorithm: &str) -> Result<(), ApiError> {
@@ -19,16 +20,30 @@ pub(crate) fn check(request: &Request, algorithm: &str) -> Result<(), ApiError> 
             NotImplemented,
             "The only supported server-side encryption is {AES256}; nothing was changed."
         ))
-    } else if request.service.settings.encrypted_disks {
+    } else if request.service.encryption.is_available() {
         Ok(())
     } else {
         Err(api_error!(
             NotImplemented,
-            "This node does not encrypt objects itself; nothing was changed. If the disks of all \
-             nodes are encrypted, start the nodes with --encrypted-disks. Otherwise turn off \
-             server-side encryption in the client."
+            "An open network has no secret from which a key could come, so it cannot encrypt; \
+             nothing was changed. Start the nodes without --open, or turn off server-side \
+             encryption in the client."
         ))
     }
+}
+
+/// Returns whether a request asks for encryption. [`check`] has accepted its algorithm.
+pub(crate) fn is_requested(request: &Request) -> bool {
+    request.header_or_query(HEADER).is_some()
+}
+
+/// Returns the headers that confirm the encryption of an object or a part, if it `is_encrypted`.
+pub(crate) fn confirmation(is_encrypted: bool) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    if is_encrypted {
+        set_header(&mut headers, HEADER, AES256);
+    }
+    headers
 }
 
 pub(crate) async fn get_bucket_encryption(
@@ -36,8 +51,7 @@ pub(crate) async fn get_bucket_encryption(
     input: dto::GetBucketEncryptionInput,
 ) -> OperationResult<dto::GetBucketEncryptionOutput> {
     let config = call.bucket(&input.bucket).await?.config;
-    let is_encrypted = config.wants_encryption && call.service.settings.encrypted_disks;
-    if !is_encrypted {
+    if !call.service.encryption.is_on(&config)? {
         return Err(ApiError::no_setting(
             "ServerSideEncryptionConfigurationNotFoundError",
             "default encryption",
@@ -66,8 +80,8 @@ pub(crate) async fn put_bucket_encryption(
     for rule in input.server_side_encryption_configuration.rules {
         check(&call.request, algorithm_of(&rule))?;
     }
-    call.replace_setting(&input.bucket, "encryption", true, |config| {
-        &mut config.wants_encryption
+    call.replace_setting(&input.bucket, "encryption", Some(true), |config| {
+        &mut config.encryption
     })
     .await
 }
@@ -88,8 +102,8 @@ pub(crate) async fn delete_bucket_encryption(
     call: &Call,
     input: dto::DeleteBucketEncryptionInput,
 ) -> OperationResult<dto::DeleteBucketEncryptionOutput> {
-    call.replace_setting(&input.bucket, "encryption", false, |config| {
-        &mut config.wants_encryption
+    call.replace_setting(&input.bucket, "encryption", None, |config| {
+        &mut config.encryption
     })
     .await
 }

@@ -207,13 +207,17 @@ impl Service {
         let options = WriteOptions::default();
         let blob = self.buckets.id(bucket, key);
         let target = self.blobs.target(Some(blob), Some(bucket), &options)?;
+        // A log has the addresses of visitors, and what they have asked for.
+        let plan = self
+            .encryption
+            .plan_object(&object, self.encryption.is_available())?;
         let chunks = stream::iter([Ok::<_, Error>(lines)]);
         let kept = self
             .blobs
             .receive(
                 &Ticket::default(),
                 target,
-                Some(&object),
+                plan,
                 Shape::DigestedFile,
                 chunks,
             )

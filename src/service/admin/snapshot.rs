@@ -77,7 +77,7 @@ impl Service {
             status: self.driver.status().await?,
             members: self.driver.members().await?,
             blobs: self.store.usage().live_blobs,
-            newest: self.store.list(&ListQuery {
+            newest: self.list_blobs(&ListQuery {
                 order: Order::Newest,
                 limit,
                 ..ListQuery::default()

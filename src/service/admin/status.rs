@@ -306,6 +306,8 @@ fn describe_standing(service: &Service, status: &Status) -> Standing {
         has_old_secret: credentials
             .as_ref()
             .is_some_and(|credentials| credentials.former.is_some()),
+        // The status must also be available while the store cannot be read.
+        keys: service.key_standing().unwrap_or_default(),
         founds_if_empty: service.settings.founds_if_empty,
         set_aside: service
             .store

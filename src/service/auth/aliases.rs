@@ -48,7 +48,12 @@ impl LinkAliases {
     ///
     /// An alias is the random id by which shared links name the admin key or the root key that
     /// created them. Revoking it ends those links on all nodes.
-    pub async fn renew(folder: &Path, settings: &Settings, credentials: Option<NodeCredentials>, driver: &Handle) -> io::Result<Self> {
+    pub async fn renew(
+        folder: &Path,
+        settings: &Settings,
+        credentials: Option<NodeCredentials>,
+        driver: &Handle,
+    ) -> io::Result<Self> {
         let file = folder.join(FILE_NAME);
         let stored = read(&file)?;
 
@@ -115,7 +120,12 @@ impl LinkAliases {
 /// Returns the alias of the admin or root key with that id and secret: the random id by which its
 /// shared links name it. The alias is taken from `stored`, the content of the file of aliases, or
 /// drawn anew if the key is new or has changed.
-fn alias_for_key(stored: &str, data_keys: &[DataKey], id: &str, secret: &Secret) -> io::Result<KeyId> {
+fn alias_for_key(
+    stored: &str,
+    data_keys: &[DataKey],
+    id: &str,
+    secret: &Secret,
+) -> io::Result<KeyId> {
     let new_alias = KeyId(u64::from_be_bytes(clock::random_bytes()?) | LINK_BIT);
     // A line has an alias and a hash of its key, so it matches only if the key is unchanged.
     let stored_alias = aliases_in(stored).find(|alias| {

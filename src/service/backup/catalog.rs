@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::model::encryption::Keyring;
 use gossip_cdn_protocol::model::item::RecordKey;
-use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, ContentHash, Record};
 use gossip_cdn_schema::backup::{CatalogEntry, Frame, MAX_DATA};
 use gossip_cdn_schema::time::rfc3339;
@@ -35,10 +35,11 @@ struct CatalogPage {
     last_key: Option<RecordKey>,
 }
 
-/// Sends the catalog of the files that belong to `owner` or to no owner, followed by its hash.
+/// Sends the catalog of the files that belong to the owner of `keyring` or to no owner, followed by
+/// its hash.
 pub(super) async fn send(
     snapshot: &Arc<Snapshot>,
-    owner: OwnerId,
+    keyring: &Arc<Keyring>,
     frames: &mpsc::Sender<Frame>,
 ) -> Result<SentCatalog, Error> {
     let mut hasher = Box::new(blake3::Hasher::new());
@@ -46,7 +47,8 @@ pub(super) async fn send(
     let mut after = None;
     loop {
         let snapshot = Arc::clone(snapshot);
-        let reading = spawn_blocking(move || read_page(&snapshot, owner, after));
+        let keyring = Arc::clone(keyring);
+        let reading = spawn_blocking(move || read_page(&snapshot, &keyring, after));
         let page = reading.await.map_err(Error::internal)??;
         if page.last_key.is_none() {
             break;
@@ -71,20 +73,24 @@ pub(super) async fn send(
 /// Reads the records that follow the key `after`, and encodes the entries of their files.
 fn read_page(
     snapshot: &Snapshot,
-    owner: OwnerId,
+    keyring: &Keyring,
     after: Option<RecordKey>,
 ) -> Result<CatalogPage, Error> {
     let mut page = CatalogPage::default();
     for (key, record) in snapshot.records(after, RECORDS_AT_ONCE)? {
         page.last_key = Some(key);
-        if key.blob.owner().is_some_and(|other| other != owner) {
+        if key
+            .blob
+            .owner()
+            .is_some_and(|other| other != keyring.owner())
+        {
             continue;
         }
         let Some(record) = record else {
             page.damaged_records += 1;
             continue;
         };
-        if let Some(entry) = entry_of(key.blob, &record) {
+        if let Some(entry) = entry_of(key.blob, &record, keyring) {
             serde_json::to_writer(&mut page.lines, &entry).map_err(Error::internal)?;
             page.lines.push(b'\n');
         }
@@ -93,7 +99,7 @@ fn read_page(
 }
 
 /// Returns the entry of a record, if it is a blob or the current version of an object.
-fn entry_of(blob: BlobId, record: &Record) -> Option<CatalogEntry> {
+fn entry_of(blob: BlobId, record: &Record, keyring: &Keyring) -> Option<CatalogEntry> {
     let version = record.winner()?;
     let payload = version.content.payload()?;
     if payload.part().is_some() || version.content.is_archived() {
@@ -110,5 +116,6 @@ fn entry_of(blob: BlobId, record: &Record) -> Option<CatalogEntry> {
         size: payload.size,
         hash: payload.hash,
         blocks: payload.list.clone(),
+        keys: payload.is_encrypted().then(|| (blob, keyring.clone())),
     })
 }

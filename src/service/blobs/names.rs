@@ -89,7 +89,8 @@ impl UndecidedRequests {
 
 impl Blobs {
     /// Submits a write to the core, under a name that makes retries safe. `write.name` is the name
-    /// that the client has chosen, if any. See [`gossip_cdn_runtime::driver::Handle::write`] for
+    /// that the client has chosen, if any. The digests of an encrypted file are in plain form in
+    /// `write` and in the result. See [`gossip_cdn_runtime::driver::Handle::write`] for
     /// `generation`.
     pub(crate) fn write<'a>(
         &'a self,
@@ -100,9 +101,34 @@ impl Blobs {
         Box::pin(self.write_unboxed(author, write, generation))
     }
 
+    /// Encrypts what the core must not see, submits the write, and decrypts its result.
+    async fn write_unboxed(
+        &self,
+        author: &Principal,
+        mut write: Write,
+        generation: Option<Generation>,
+    ) -> Result<Written, Error> {
+        let encryption = &self.encryption;
+        let blob = write.blob;
+        if let Some(blob) = blob {
+            encryption.encrypt_change(blob, &mut write.change)?;
+            encryption.add_keyed_tags(blob, &mut write.condition)?;
+        }
+        let mut written = match (self.write_named(author, write, generation).await, blob) {
+            (Err(error), Some(blob)) => return Err(encryption.decrypt_error(blob, error)),
+            (result, _) => result?,
+        };
+        if let Some(payload) = &mut written.payload
+            && payload.is_encrypted()
+        {
+            *payload = encryption.try_decrypt(written.blob, payload);
+        }
+        Ok(written)
+    }
+
     /// Chooses the name of a write, which is its idempotency key, and submits the write under that
     /// name. The log answers all requests of one name with the same verdict.
-    async fn write_unboxed(
+    async fn write_named(
         &self,
         author: &Principal,
         mut write: Write,

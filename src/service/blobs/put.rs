@@ -20,6 +20,8 @@
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{Stream, StreamExt as _};
+use gossip_cdn_blocks::Processing;
+use gossip_cdn_platform::clock;
 use gossip_cdn_platform::stage::Stages;
 use gossip_cdn_protocol::io::{Barrier, Counting, Write, WriteError, Written};
 use gossip_cdn_protocol::model::blocks::{BLOCK_SIZE, Cutting, Extent};
@@ -35,6 +37,7 @@ use super::{Blobs, Kept, Target, WriteOptions};
 use crate::Error;
 use crate::auth::{Denial, Principal, Resource};
 use crate::buckets::Bucket;
+use crate::encryption::StoragePlan;
 use crate::quota::{Reservation, limited_key};
 use crate::read::Found;
 
@@ -163,13 +166,12 @@ impl Blobs {
         self.blocks.stages()
     }
 
-    /// Receives all bytes of an upload and cuts them into blocks, without publishing them. `object`
-    /// is the object that they will belong to, if any.
+    /// Receives all bytes of an upload and cuts them into blocks, without publishing them.
     pub async fn receive<E: From<Error>>(
         &self,
         ticket: &Ticket,
         target: Target,
-        object: Option<&Object>,
+        plan: StoragePlan<'_>,
         shape: Shape,
         mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     ) -> Result<Kept, E> {
@@ -178,13 +180,18 @@ impl Blobs {
             Shape::DigestedFile | Shape::File => Cutting::File,
         };
         let needs_digests = matches!(shape, Shape::DigestedFile);
-        let may_compress = || match object {
+        let may_compress = || match plan.object {
             Some(object) => self.may_compress(object),
             None => Ok(true),
         };
-        let mut receiver =
-            self.blocks
-                .receiver(ticket, target, cutting, needs_digests, &may_compress);
+        let processing = Processing {
+            may_compress: &may_compress,
+            keyring: plan.keyring.clone(),
+        };
+        let mut receiver = self
+            .blocks
+            .receiver(ticket, target, cutting, needs_digests, processing)
+            .map_err(Error::from)?;
 
         let mut size = 0_u64;
         while let Some(chunk) = receiver
@@ -216,9 +223,8 @@ impl Blobs {
     /// Secures the bytes of an existing file, so that a copy of the file can be written to
     /// `target`. Blocks that are not here are fetched, one after the other.
     pub async fn keep(&self, source: &Payload, target: Target) -> Result<Kept, Error> {
-        let mut kept = self.blocks.keep(&source.extent(), target).await?;
-        kept.sha256 = source.sha256;
-        Ok(kept)
+        let kept = self.blocks.keep(&source.extent(), target).await?;
+        Ok(kept.as_copy_of(source))
     }
 
     /// Prepares a server-side copy that shares `blocks` with the file `source`, so that no bytes
@@ -253,7 +259,7 @@ impl Blobs {
         let mut kept = Kept::by_records(blocks, vec![source.blob]);
         let is_whole_source = kept.extent == source.payload.extent();
         if is_whole_source {
-            kept.sha256 = source.payload.sha256;
+            kept = kept.as_copy_of(&source.payload);
         }
         Ok(Some(kept))
     }
@@ -347,18 +353,26 @@ impl Blobs {
             return Err(Denial::Lacks(Right::Write).into());
         }
 
+        // The encrypted fields of a payload depend on its GUID, so the core cannot choose that.
+        let mut new_blob = kept.target();
+        if blob.is_none() && new_blob.is_none() && payload.is_encrypted() {
+            let random = clock::random_bytes().map_err(Error::internal)?;
+            new_blob = Some(BlobId::random(self.store.identity().owner(), random));
+        }
+
         let mut write = Write {
             sources: kept.sources(),
             ..options.write(blob, Change::Put(payload))
         };
-        if blob.is_none()
-            && let Some(new_blob) = kept.target()
-        {
-            // The upload's parts have already chosen the new GUID. No other node can write it, so
-            // this node checks the condition itself, against an empty record.
+        if blob.is_none() && new_blob.is_some() {
+            // No other node can write the new GUID, so this node checks the condition itself,
+            // against an empty record.
             let condition = std::mem::take(&mut write.condition);
             condition.check(&Record::default(), &Content::Tombstone)?;
-            write.blob = Some(new_blob);
+            write.blob = new_blob;
+        }
+        if let Some(blob) = write.blob {
+            self.encryption.encrypt_change(blob, &mut write.change)?;
         }
         if is_create_only {
             write.condition.0.push(Precondition::AbsentOrSame);
@@ -416,32 +430,22 @@ impl Blobs {
         if write.condition.0.is_empty() || may_be_retry {
             return Ok(());
         }
-        let holds_locally = write
-            .condition
-            .check(&self.record_before(write)?, content)
-            .is_ok();
-        if holds_locally {
+        let Some(blob) = write.blob else {
+            return Ok(write.condition.check(&Record::default(), content)?);
+        };
+        let mut condition = write.condition.clone();
+        self.encryption.add_keyed_tags(blob, &mut condition)?;
+        let record = || self.store.blob(blob).map(Option::unwrap_or_default);
+        if condition.check(&record()?, content).is_ok() {
             return Ok(());
         }
 
         // The local record may be outdated, so an ordered write is refused only after a barrier.
-        if let Some(blob) = write.blob
-            && (write.condition.needs_order() || self.barriers.is_strong(Resource::Blob(blob))?)
-        {
+        if condition.needs_order() || self.barriers.is_strong(Resource::Blob(blob))? {
             self.driver.barrier(Barrier::Read).await?;
         }
-        write
-            .condition
-            .check(&self.record_before(write)?, content)?;
-        Ok(())
-    }
-
-    /// Reads the local record that `write` would change. It is empty for a new or unknown blob.
-    fn record_before(&self, write: &Write) -> Result<Record, StoreError> {
-        match write.blob {
-            Some(blob) => Ok(self.store.blob(blob)?.unwrap_or_default()),
-            None => Ok(Record::default()),
-        }
+        let result = condition.check(&record()?, content);
+        result.map_err(|rejection| self.encryption.decrypt_error(blob, rejection.into()))
     }
 
     /// Does the bookkeeping for an upload whose version has been written: counts it, and remembers

@@ -35,6 +35,9 @@ impl Service {
         let mut page = self.store.list(query)?;
         page.entries
             .retain(|(blob, _)| !self.is_foreign_object(*blob));
+        for (blob, record) in &mut page.entries {
+            *record = self.encryption.for_display(*blob, std::mem::take(record));
+        }
         Ok(page)
     }
 

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::Version;
 use gossip_cdn_protocol::model::object::import::{ImportState, Imported};
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
+use gossip_cdn_protocol::{Content, Version};
 use gossip_cdn_schema::buckets::import::{Annotations, ComparedPage, ComparedVersion};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
@@ -90,7 +90,12 @@ impl Service {
 
         let mut versions = Vec::new();
         for (listed, _) in page.versions {
-            if let Some((_, version)) = self.buckets.version(bucket, &listed.key, listed.id)? {
+            if let Some((blob, mut version)) =
+                self.buckets.version(bucket, &listed.key, listed.id)?
+            {
+                if let Content::Payload(payload) = &mut version.content {
+                    *payload = self.encryption.decrypt(blob, payload)?;
+                }
                 versions.push(describe_for_comparison(listed, &version));
             }
         }

@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, LocalBoxFuture, join};
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
+use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, NetworkTime, Payload, Version, VersionId};
@@ -93,6 +94,11 @@ impl Buckets {
             }
             let same_bucket = Precondition::Incarnation(incarnation);
             reserved.write.condition.0.push(same_bucket);
+        }
+        if self.blobs.encryption.is_available()
+            && plain_upload(&reserved.write).is_some_and(|object| !object.is_of_release())
+        {
+            reserved.write.condition.0.push(Precondition::BucketIsPlain);
         }
         self.blobs
             .charge(&author, std::slice::from_ref(&reserved))
@@ -250,6 +256,7 @@ impl Buckets {
     ) -> Result<Written, Error> {
         self.require_time(bucket, &write.change)?;
         for attempt in 0..WRITE_TRIES {
+            self.check_encryption(write)?;
             // Each attempt gets its own name, because the log would repeat its rejection for the
             // same name. Every node derives the same names, so a client's retry is still
             // recognized.
@@ -274,6 +281,17 @@ impl Buckets {
             1,
             "Other requests keep removing this bucket. Try again.".to_owned(),
         ))
+    }
+
+    /// Refuses an upload that is not encrypted, although by now it should be.
+    fn check_encryption(&self, write: &Write) -> Result<(), Error> {
+        if let Some(object) = plain_upload(write)
+            && self.blobs.encryption.is_required(object)?
+        {
+            let why = "Encryption was turned on while this file was arriving. Send it again.";
+            return Err(Error::Busy(1, why.to_owned()));
+        }
+        Ok(())
     }
 
     /// Refuses a change that would begin a retention while the network's time is unknown or
@@ -322,6 +340,18 @@ impl Buckets {
             self.blobs.make_visible(blob).await;
         }
     }
+}
+
+/// Returns the object that `write` stores without encryption, if any. The completion of a multipart
+/// upload does not count: as in S3, the beginning of the upload has decided.
+fn plain_upload(write: &Write) -> Option<&Object> {
+    if let Change::Put(payload) = &write.change
+        && !payload.is_encrypted()
+        && payload.upload().is_none()
+    {
+        return payload.object();
+    }
+    None
 }
 
 /// Returns whether a change gives a version a retention: one that the client asks for, or the

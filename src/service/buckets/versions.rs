@@ -110,10 +110,13 @@ impl Buckets {
             self.store.versions(self.owner, bucket, query, older_than)
         };
         let listing = Resource::Listing(self.owner, bucket, query.prefix);
+        let barriers = &self.blobs.barriers;
+        let mut page = barriers.list(freshness, Some(listing), read).await?;
+        let objects = page.versions.iter_mut().map(|(object, _)| object);
         self.blobs
-            .barriers
-            .list(freshness, Some(listing), read)
-            .await
+            .encryption
+            .decrypt_listed(|key| self.id(bucket, key), objects)?;
+        Ok(page)
     }
 
     /// Returns the stamp by which the version `id` of a key is sorted in a list, so that the next
@@ -481,7 +484,11 @@ impl Service {
             let payload = self
                 .buckets
                 .payload_of_version(&bucket.name, &listed.key, listed.id)?;
-            Ok(payload.as_ref().map(Payload::as_new_version))
+            // Equal uploads may have different blocks.
+            Ok(payload.map(|payload| Payload {
+                list: Default::default(),
+                ..payload.as_new_version()
+            }))
         };
         Ok(as_new_version(one)? == as_new_version(other)?)
     }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::model::encryption::{Confidential, EarlierKeys};
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
+use gossip_cdn_schema::status::KeyStanding;
 use tokio::time::sleep;
 
 use crate::buckets::BucketConfig;
@@ -34,8 +35,21 @@ pub async fn keep_data_keys(service: Service) {
 }
 
 impl Service {
+    /// Returns what `doctor` should say about this node's keys.
+    pub(crate) fn key_standing(&self) -> Result<KeyStanding, Error> {
+        if !self.encryption.is_available() {
+            return Ok(KeyStanding::default());
+        }
+        Ok(KeyStanding {
+            missing: self.encryption.keyring()?.current().is_err(),
+            unsaved: !self.are_keys_stored()?,
+            exposed: self.store.has_encrypted_files(self.buckets.owner)?
+                && self.store.has_had_plain_keys()?,
+        })
+    }
+
     /// Returns whether the current secret opens all keys that this node has.
-    pub(crate) fn are_keys_stored(&self) -> Result<bool, Error> {
+    fn are_keys_stored(&self) -> Result<bool, Error> {
         let keyring = self.encryption.keyring()?;
         Ok(self.encryption.earlier_keys()?.updated(&keyring) == Ok(None))
     }

@@ -566,6 +566,7 @@ mod tests {
             tag: None,
             id,
             is_marker: false,
+            encrypted: None,
         }
     }
 

@@ -11,7 +11,6 @@
 //!    a copy.
 
 use futures_util::future::LocalBoxFuture;
-use gossip_cdn_blocks::File;
 use gossip_cdn_protocol::io::{Counting, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::blocks::upload::Upload;
@@ -106,6 +105,8 @@ impl MultipartUploads {
         if payload.upload() != Some(id) {
             return Ok(None);
         }
+        let blob = self.buckets.id(bucket, key);
+        let payload = self.blobs.encryption.decrypt(blob, &payload)?;
 
         // The first request may have ended before the object had its second copy, or before it
         // cleaned up after a plain upload.
@@ -146,6 +147,7 @@ impl MultipartUploads {
     ) -> Result<Completed, Error> {
         let extent = join_parts(&completion.parts)?;
         self.blobs.check_size(extent.size)?;
+        check_encrypted_throughout(&extent)?;
         object.upload = Some(completion.upload.id);
 
         // The task continues if the client disconnects.
@@ -294,7 +296,7 @@ impl MultipartUploads {
         let record = upload.id.record(self.buckets.owner);
         let bucket = RequiredBucket::Incarnation(upload.incarnation, Some(record));
         let arrived = Arrived::of_object(
-            content,
+            content.encrypted_if(upload.encrypted.is_some()),
             upload.media_type.clone(),
             object.clone(),
             author.clone(),
@@ -343,14 +345,22 @@ impl Service {
     /// Opens a part of an upload, to read it from its first byte.
     pub async fn open_part(&self, upload: &Upload, part: &StoredPart) -> Result<Opened, Error> {
         let blob = upload.id.part(self.buckets.owner, part.number);
-        let file = File {
-            extent: part.extent.clone(),
-            key: self.store.key(blob),
-            writer: upload.id.node,
-        };
+        let file = self.file_of(blob, part.extent.clone(), upload.id.node)?;
         let range = 0..part.extent.size;
         Ok(self.reader.open(file, None, &range).await?)
     }
+}
+
+/// Fails if only some parts are encrypted. That happens if a plain upload has copied them from an
+/// encrypted file.
+fn check_encrypted_throughout(extent: &Extent) -> Result<(), Error> {
+    let mut segments = extent.segments();
+    if extent.is_encrypted() && segments.any(|segment| segment.encryption.is_none()) {
+        let why = "Some parts were copied from an encrypted file, and others are not encrypted. \
+                   Begin the upload again with x-amz-server-side-encryption: AES256.";
+        return Err(Error::Part(why.to_owned()));
+    }
+    Ok(())
 }
 
 /// Returns the extent that consists of the blocks of these parts. Fails if they have too many.

@@ -102,7 +102,7 @@ impl Service {
 
         let range = range_of(block.size).unwrap_or(0..block.size);
         let is_small = block.size <= SMALL_BLOCK;
-        let is_to_be_cached = if segment.is_compressed() {
+        let is_to_be_cached = if !segment.is_plain() {
             is_small && self.store.may_cache(block.size)
         } else if range.end - range.start <= SMALL_BLOCK {
             self.reader.is_to_be_cached(segment, &range).await?
@@ -114,7 +114,7 @@ impl Service {
             self.reader.start_fetch(missing).await;
             return Ok(Some(Prefetch { block, range: None }));
         }
-        if is_to_be_cached || segment.is_compressed() {
+        if is_to_be_cached || !segment.is_plain() {
             return Ok(None);
         }
 

@@ -75,7 +75,7 @@ impl Service {
             block: segment.block.hash,
             size: segment.block.size,
         };
-        (!segment.is_compressed() && file.read().is_some()).then_some(file)
+        (segment.is_plain() && file.read().is_some()).then_some(file)
     }
 }
 

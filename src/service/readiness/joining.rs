@@ -27,10 +27,10 @@
 
 use std::sync::Arc;
 
-use gossip_cdn_protocol::model::admission::Network;
-use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::model::admission::Network;
 use gossip_cdn_protocol::model::admission::NetworkSecret;
+use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::{NetworkId, Node, NodeId, Now};
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::Store;

@@ -164,7 +164,7 @@ impl Service {
             .receive(
                 &Ticket::default(),
                 target,
-                Some(&object),
+                self.encryption.plan_object(&object, false)?,
                 Shape::DigestedFile,
                 body,
             )

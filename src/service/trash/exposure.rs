@@ -4,19 +4,20 @@
 //!
 //! 1. It returns to its own place, and was public there when it was removed.
 //! 2. All its later versions are public, and its link has not expired.
-//! 3. Its content has not been copied or moved to a private file since its upload.
+//! 3. Its content has not been copied or moved to a private file since its upload, even if that
+//!    file is encrypted, or is in the trash by now.
 
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::trash::{TrashEntry, is_clients_file};
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, Payload, Store as _, Version};
+use gossip_cdn_protocol::{BlobId, Block, Payload, Store as _, Version};
 
 use super::payload_of;
 use crate::buckets::BucketConfig;
 use crate::{Error, Service};
 
-/// Most files with the same first block that are examined. With more, one of them may be private.
-const MAX_SHARERS: usize = 1000;
+/// Most possible copies of one kind that are examined. With more, one of them may be private.
+const MAX_CANDIDATES: usize = 1000;
 
 impl Service {
     /// Returns whether `entry` is known to be meant for everybody in its own place, which now has
@@ -48,13 +49,26 @@ impl Service {
         let Some(block) = payload.blocks().find(|block| block.size > 0) else {
             return Ok(false);
         };
-        let sharers = self.store.referrers(block.hash, KeyHash(0), MAX_SHARERS)?;
-        if sharers.len() == MAX_SHARERS {
+        let store = &self.store;
+        let owner = self.buckets.owner;
+        let written = entry.version.written();
+        let sharers = store.referrers(block.hash, KeyHash(0), MAX_CANDIDATES)?;
+        let encrypted =
+            store.encrypted_files_of_size(owner, payload.size, written, MAX_CANDIDATES)?;
+        let removed =
+            store.private_entries_of_size(owner, payload.size, written, MAX_CANDIDATES)?;
+        if [sharers.len(), encrypted.len(), removed.len()].contains(&MAX_CANDIDATES) {
             return Ok(true);
         }
-        for key in sharers {
-            for version in self.store.record(key)?.unwrap_or_default().versions() {
-                if self.is_private_copy(key.blob, version, entry)? {
+
+        for other in &removed {
+            if self.is_later_copy(other.blob, &other.version, entry)? {
+                return Ok(true);
+            }
+        }
+        for blob in sharers.iter().map(|key| key.blob).chain(encrypted) {
+            for version in store.blob(blob)?.unwrap_or_default().versions() {
+                if self.is_later_copy(blob, version, entry)? && self.is_private(version)? {
                     return Ok(true);
                 }
             }
@@ -62,23 +76,41 @@ impl Service {
         Ok(false)
     }
 
-    /// Returns whether this `version` of `blob`, which shares a block with `entry`, is a later and
-    /// private file of this owner.
-    fn is_private_copy(
+    /// Returns whether this `version` of `blob` is a later file of this owner that may have the
+    /// content of `entry`.
+    fn is_later_copy(
         &self,
         blob: BlobId,
         version: &Version,
         entry: &TrashEntry,
     ) -> Result<bool, Error> {
+        let original = payload_of(entry)?;
         let Some(payload) = version.content.payload() else {
             return Ok(false);
         };
         let is_own = blob.owner().is_none_or(|owner| owner == self.buckets.owner);
-        let is_copy =
-            payload.size == payload_of(entry)?.size && version.written() > entry.version.written();
-        if !is_own || !is_copy || blob.is_hidden() {
+        let is_later = version.written() > entry.version.written();
+        if !is_own || !is_later || blob.is_hidden() || payload.size != original.size {
             return Ok(false);
         }
+        // Without a key, or if the two were cut into blocks differently, it cannot be ruled out.
+        let starts = self.first_bytes(blob, payload);
+        let starts = starts.zip(self.first_bytes(entry.blob, original));
+        Ok(starts.is_none_or(|(one, other)| one.size != other.size || one.hash == other.hash))
+    }
+
+    /// Returns the hash and the size of the plain bytes in the first block of a payload.
+    fn first_bytes(&self, blob: BlobId, payload: &Payload) -> Option<Block> {
+        let segment = payload.extent().segments().next()?;
+        let keyring = self.encryption.keyring().ok()?;
+        keyring.plain_block(blob, &segment).ok()
+    }
+
+    /// Returns whether a live `version` is a client's file that strangers cannot read.
+    fn is_private(&self, version: &Version) -> Result<bool, Error> {
+        let Some(payload) = version.content.payload() else {
+            return Ok(false);
+        };
         let config = self.config_around(payload)?;
         let settings = self.owner_settings()?;
         // A site shows its releases to everybody, although their bucket is private.

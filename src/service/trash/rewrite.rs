@@ -3,9 +3,11 @@
 //! 1. No file is overwritten unless the request says so, and none that has changed meanwhile.
 //! 2. No file becomes public unless the request says so, or [`super::exposure`] allows it.
 //! 3. The author needs the same rights as for a download and an upload.
+//! 4. An encrypted file stays so. A plain one is encrypted if an upload to its place would be.
 
 use std::time::Duration;
 
+use futures_util::TryStreamExt as _;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::scope::Right;
@@ -15,13 +17,14 @@ use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Payload, Record};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_schema::trash::{RestoreOutcome, RestoredFile};
+use gossip_cdn_server::write_queue::Ticket;
 
 use super::exposure::is_public;
 use super::restore::TrashRestore;
 use super::{incomplete, payload_of};
-use crate::blobs::{Arrived, WriteOptions};
+use crate::blobs::{Arrived, Kept, Shape, Target, WriteOptions};
 use crate::buckets::{BucketConfig, RequiredBucket};
-use crate::{Error, ErrorKind};
+use crate::{Error, ErrorKind, Service};
 
 /// How often to look whether this node has heard of a removal that other nodes know.
 const REMOVAL_CHECKS: usize = 50;
@@ -35,7 +38,8 @@ impl TrashRestore<'_> {
         entry: &TrashEntry,
         is_complete: bool,
     ) -> Result<RestoredFile, Error> {
-        let mut payload = payload_of(entry)?.clone();
+        let encryption = &self.service.encryption;
+        let mut payload = encryption.try_decrypt(entry.blob, payload_of(entry)?);
         let path = TrashPath::of(&entry.name()).to_string();
         let mut file = RestoredFile {
             to: path.clone(),
@@ -84,6 +88,10 @@ impl TrashRestore<'_> {
         let source = service.resource_of(entry.blob, payload_of(entry)?);
         service.authorize_private(self.author, Right::Read, source)?;
         service.authorize_private(self.author, Right::Put, service.resource_of(blob, &payload))?;
+        if payload.encrypted_fields().is_some() {
+            // Report why it could not be decrypted.
+            service.decrypt_entry(entry)?;
+        }
         let config = self.adapt(&mut payload, &mut file.warnings)?;
 
         let record = self.record_after_removal(blob, entry).await?;
@@ -94,7 +102,9 @@ impl TrashRestore<'_> {
             Some(_) if self.request.lost && self.is_lost(entry).await? => {
                 Precondition::Clock(record.join())
             }
-            Some(current) if is_same_file(current, &payload) => {
+            Some(current)
+                if is_same_file(&service.encryption.try_decrypt(blob, current), &payload) =>
+            {
                 return Ok(RestoreOutcome::Unchanged);
             }
             Some(current) if self.request.replace => {
@@ -255,9 +265,7 @@ impl TrashRestore<'_> {
             .admit(self.uploader.clone(), payload.size)
             .await?;
         let target = service.blobs.target(Some(blob), None, &options)?;
-        let source = service.file_in(entry)?;
-        let mut kept = Box::pin(service.reader.upload_removed(&ticket, &source, target)).await?;
-        kept.sha256 = payload.sha256;
+        let kept = Box::pin(self.upload_blocks(entry, &payload, &ticket, target)).await?;
         let arrived = Arrived {
             kept,
             media_type: payload.media_type,
@@ -274,6 +282,41 @@ impl TrashRestore<'_> {
             service.blobs.make_visible(blob).await;
         }
         Ok(())
+    }
+
+    /// Uploads the stored blocks of `entry` for the write of `payload`, or encrypts its bytes into
+    /// new blocks.
+    async fn upload_blocks(
+        &self,
+        entry: &TrashEntry,
+        payload: &Payload,
+        ticket: &Ticket,
+        target: Target,
+    ) -> Result<Kept, Error> {
+        let Service {
+            encryption,
+            reader,
+            blobs,
+            ..
+        } = self.service;
+        let source = self
+            .service
+            .file_of(entry.blob, payload.extent(), entry.version.writer)?;
+        let plan = match payload.object() {
+            Some(object) => encryption.plan_object(object, false)?,
+            None => encryption.plan_blob(target.blob, payload.is_public_blob())?,
+        };
+        if payload.is_encrypted() || !plan.is_encrypted() {
+            let kept = reader.upload_removed(ticket, &source, target).await?;
+            return Ok(kept.as_copy_of(payload));
+        }
+
+        let shape = match payload.sha256 {
+            Some(_) => Shape::DigestedFile,
+            None => Shape::File,
+        };
+        let chunks = reader.read_removed(&source).map_err(|_| incomplete());
+        blobs.receive(ticket, target, plan, shape, chunks).await
     }
 }
 
@@ -295,11 +338,13 @@ fn drop_what_is_not_allowed(
     }
 }
 
-/// Returns whether two payloads have the same bytes and metadata, apart from what belongs to one
-/// particular upload, its expiry and its locks.
+/// Returns whether two decrypted payloads have the same bytes and metadata, apart from what belongs
+/// to one particular upload, its blocks, its expiry and its locks.
 pub(super) fn is_same_file(one: &Payload, other: &Payload) -> bool {
     let essence = |payload: &Payload| {
         let mut payload = payload.as_new_version();
+        payload.list = Default::default();
+        payload.encryption = Default::default();
         if let Some(object) = payload.object_mut() {
             object.upload = None;
         }

@@ -229,6 +229,7 @@ mod tests {
             key: (*key).to_owned(),
             version: None,
             content: None,
+            encrypted: None,
         };
         EventBatch {
             webhook: "hook".to_owned(),

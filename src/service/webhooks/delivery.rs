@@ -244,7 +244,14 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
     async fn send_one(&self, endpoint: &Endpoint, event: Event<'_>, tally: &Tally) -> bool {
         let (batch, index) = event;
         let owner = self.service.buckets.owner;
-        let message = WebhookMessage::new(endpoint, owner, batch, index, self.service.now());
+        let decrypted = self.service.encryption.decrypt_event(&batch.events[index]);
+        let message = WebhookMessage::new(
+            endpoint,
+            owner,
+            &decrypted,
+            (batch, index),
+            self.service.now(),
+        );
         match (self.post)(message).await {
             Ok(()) => {
                 self.backlog.borrow_mut().on_accepted(event);

@@ -23,15 +23,15 @@ pub struct WebhookMessage {
 }
 
 impl WebhookMessage {
-    /// Builds the signed request for the event at `index` in `batch`.
+    /// Builds the signed request for `event`, which is the one at `index` in `batch`.
     pub(super) fn new(
         endpoint: &Endpoint,
         owner: OwnerId,
-        batch: &EventBatch,
-        index: usize,
+        event: &BucketEvent,
+        (batch, index): (&EventBatch, usize),
         now: WallTime,
     ) -> Self {
-        let body = event_json(owner, &batch.events[index], &batch.sequencer(index)).to_string();
+        let body = event_json(owner, event, &batch.sequencer(index)).to_string();
         let id = format!("{}-{index}", batch.id.simple());
         let seconds = now.0 / 1000;
         let signature = sign(&endpoint.secret, &format!("{id}.{seconds}.{body}"));

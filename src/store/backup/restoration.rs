@@ -425,7 +425,11 @@ fn forget_trash(db: &redb::Database, view: &View) -> Result<(), Error> {
 }
 
 /// Inserts all rows of a dump into their tables.
-fn insert_rows(dump: &mut impl BufRead, keys: &FolderKeys, transaction: &WriteTransaction) -> Result<(), Error> {
+fn insert_rows(
+    dump: &mut impl BufRead,
+    keys: &FolderKeys,
+    transaction: &WriteTransaction,
+) -> Result<(), Error> {
     // A row begins with the number of its table. Consecutive rows of a table form a batch.
     while let Some(table) = peek(dump)? {
         let mut rows = Vec::new();

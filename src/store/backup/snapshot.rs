@@ -22,10 +22,11 @@ use crate::{BlockGuard, INLINE_MAX, Identity, Pause, Store, Usage, reading, tabl
 
 /// The tables that a dump leaves out: the small blocks, the locations of files, the suspects, the
 /// entries of the trash, and the state of the remote tier.
-const OMITTED_TABLES: [u8; 13] = [
+const OMITTED_TABLES: [u8; 14] = [
     tables::TRASH.number,
     tables::TRASH_NAMES.number,
     tables::TRASH_EXPIRIES.number,
+    tables::TRASH_SIZES.number,
     tables::TRASHED.number,
     tables::SUSPECTS.number,
     tables::LOCATIONS.number,

@@ -31,7 +31,7 @@ use crate::tables::{self, rows};
 use crate::view::Memtables;
 
 /// The tables whose rows have a hash of their own, or are compared with the records after a triage.
-const SELF_CHECKING: [u8; 14] = [
+const SELF_CHECKING: [u8; 15] = [
     tables::RECORDS.number,
     tables::RETAINED_VERSIONS.number,
     tables::INLINE.number,
@@ -46,6 +46,7 @@ const SELF_CHECKING: [u8; 14] = [
     tables::BUCKET_USAGE.number,
     tables::COLLECTABLE.number,
     tables::SUMMARY.number,
+    tables::ENCRYPTED_SIZES.number,
 ];
 /// The first byte of a leaf in redb's file format. Only the other nodes point to further nodes.
 const LEAF: u8 = 1;

@@ -9,7 +9,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use gossip_cdn_platform::file::replace;
+use gossip_cdn_platform::file::{remove_if_present, replace};
 use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::model::encryption::{DataKeyId, FolderKeys, KeyError};
 use gossip_cdn_protocol::{NetworkId, NodeId};
@@ -155,14 +155,14 @@ pub(crate) fn check_values(
 pub(crate) fn update_file(dir: &Path, identity: &Identity, keys: &FolderKeys) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
     let (Some(key), Some(credentials)) = (keys.current(), &identity.node_credentials) else {
-        return gossip_cdn_platform::file::remove_if_present(&path);
+        return remove_if_present(&path);
     };
     let folder = EncryptedFolder::new(key.id(), credentials);
     if EncryptedFolder::read(dir) == Some(folder) {
         return Ok(());
     }
     // If the new file cannot be written, the old one must not refuse the right secret.
-    gossip_cdn_platform::file::remove_if_present(&path)?;
+    remove_if_present(&path)?;
     save(path, &checked_json::to_vec(&folder)?)
 }
 

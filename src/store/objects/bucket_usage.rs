@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_protocol::model::encryption::Encrypted;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -52,23 +53,19 @@ pub enum Destination {
 /// Returns the bytes that a record counts towards a quota, apart from its content: the overhead,
 /// the media type, and the key and headers if it is an object.
 pub fn record_cost(media_type: &str, object: Option<&Object>) -> u64 {
-    let mut text_bytes = media_type.len();
-    if let Some(object) = object {
-        text_bytes += object.key.len();
-        for (name, value) in object.headers.iter() {
-            text_bytes += name.len() + value.len();
-        }
-    }
-    RECORD_OVERHEAD + text_bytes as u64
+    let of_object = object.map_or(0, |object| object.key.len() as u64 + object.headers_size());
+    RECORD_OVERHEAD + media_type.len() as u64 + of_object
 }
 
 /// Returns the bytes that a version counts towards a quota: its content, its record and its file
 /// name.
 pub fn version_cost(payload: &Payload) -> u64 {
     let name = payload.file_name().map_or(0, str::len) as u64;
-    payload
-        .size
-        .saturating_add(record_cost(&payload.media_type, payload.object()) + name)
+    let encrypted_headers = payload
+        .encrypted_fields()
+        .map_or(0, |fields| fields.headers_size);
+    let record = record_cost(&payload.media_type, payload.object()) + name + encrypted_headers;
+    payload.size.saturating_add(record)
 }
 
 impl BucketUsage {
@@ -87,7 +84,10 @@ impl BucketUsage {
             let cost = match &version.content {
                 Content::Payload(payload) => version_cost(payload),
                 Content::DeleteMarker(marker) => RECORD_OVERHEAD + marker.key.len() as u64,
-                Content::Upload(upload) => record_cost(&upload.media_type, Some(&upload.object)),
+                Content::Upload(upload) => {
+                    let headers = upload.encrypted.as_ref().map_or(0, Encrypted::plain_size);
+                    record_cost(&upload.media_type, Some(&upload.object)) + headers as u64
+                }
                 Content::Tombstone | Content::Bucket(_) | Content::System(_) => 0,
             };
             usage.bytes = usage.bytes.saturating_add(cost);
@@ -446,6 +446,7 @@ mod tests {
             checksum: None,
             incarnation,
             charged_to: None,
+            encrypted: None,
         };
         set(0, Content::Upload(upload.into())).await;
         for (number, size) in [(1, 100), (2, 20), (1, 3)] {

@@ -224,11 +224,19 @@ async fn a_restored_store_keeps_an_offloaded_block_on_its_own_disk() {
     let [piece, data] = ["piece", "data"].map(|name| dir.path().join(name));
     std::fs::write(&piece, &scene.bytes).unwrap();
     let source = |_| std::fs::File::open(&piece).map(Some);
-    let store = Restoration::of_dump(&data, &[], CLUSTER, [9; 32].into(), &dump[..], &source, false)
-        .unwrap()
-        .0
-        .finish(true)
-        .unwrap();
+    let store = Restoration::of_dump(
+        &data,
+        &[],
+        CLUSTER,
+        [9; 32].into(),
+        &dump[..],
+        &source,
+        false,
+    )
+    .unwrap()
+    .0
+    .finish(true)
+    .unwrap();
     assert!(
         store.usage().remote.is_none() && bytes(&store, scene.hash) == Some(scene.bytes.clone())
     );

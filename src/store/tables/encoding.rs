@@ -18,7 +18,8 @@
 //!          for a blob: payload, flags (1), optional file name, optional time of expiry;
 //!          for an object or a part: payload, then its fields as JSON;
 //!          for a delete marker, a bucket, an upload or a system record: its JSON
-//! payload  flags (1), optional list of blocks, hash (32), optional SHA-256 (32), size, media type
+//! payload  flags (1), optional list of blocks, hash (32), optional SHA-256 (32), size, media type,
+//!          the optional encrypted fields as JSON
 //! ```
 //!
 //! Fixed-size integers are big-endian. Counts, sizes and the lengths of strings and JSON are LEB128
@@ -70,6 +71,7 @@ const HEIR: u8 = 16;
 // The flags of a payload.
 const SHA256: u8 = 1;
 const LIST: u8 = 2;
+const ENCRYPTED: u8 = 4;
 
 // The flags of a blob.
 const FILE_NAME: u8 = 1;
@@ -244,8 +246,13 @@ fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
         list,
         media_type,
         kind,
+        encryption,
     } = payload;
-    bytes.push(flag(SHA256, sha256.is_some()) | flag(LIST, !list.is_empty()));
+    bytes.push(
+        flag(SHA256, sha256.is_some())
+            | flag(LIST, !list.is_empty())
+            | flag(ENCRYPTED, payload.is_encrypted()),
+    );
     if !list.is_empty() {
         write_with_length(bytes, &list.pack());
     }
@@ -255,6 +262,9 @@ fn write_payload(bytes: &mut Vec<u8>, payload: &Payload) {
     }
     write_number(bytes, *size);
     write_text(bytes, media_type);
+    if payload.is_encrypted() {
+        write_json(bytes, encryption);
+    }
 
     match kind {
         PayloadKind::Blob(Blob {
@@ -474,13 +484,15 @@ impl<'row> RowReader<'row> {
         &mut self,
         read_kind: impl FnOnce(&mut Self) -> Result<PayloadKind, Error>,
     ) -> Result<Payload, Error> {
-        let flags = self.flags(SHA256 | LIST)?;
+        let flags = self.flags(SHA256 | LIST | ENCRYPTED)?;
         let list = self.read_if(flags & LIST != 0, Self::block_list)?;
         let hash = ContentHash(self.array()?);
         let sha256 = self.read_if(flags & SHA256 != 0, Self::array)?;
         let size = self.number()?;
         let media_type = self.text()?;
+        let encryption = self.read_if(flags & ENCRYPTED != 0, Self::json)?;
         Ok(Payload {
+            encryption: encryption.unwrap_or_default(),
             list: list.unwrap_or_default(),
             hash,
             sha256: sha256.map(Sha256Digest),

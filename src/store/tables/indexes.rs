@@ -173,6 +173,9 @@ fn index_record(
         return;
     }
 
+    for key in tables::sizes::encrypted_keys(blob, record) {
+        rows.apply(action, tables::ENCRYPTED_SIZES, &key, ());
+    }
     let stamp_key = tables::stamp_bytes(winner.stamp, blob);
     if record.versions().len() > 1 {
         rows.apply(action, tables::CONFLICTS, &stamp_key, ());

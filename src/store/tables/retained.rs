@@ -30,6 +30,7 @@ pub(crate) fn outline_of(version: &Version) -> Version {
     let mut outline = version.clone();
     if let Content::Payload(payload) = &mut outline.content {
         payload.list = Default::default();
+        payload.encryption = Default::default();
         if let Some(object) = payload.object_mut() {
             object.parts = Default::default();
             object.part_md5s = Default::default();

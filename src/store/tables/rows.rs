@@ -236,6 +236,7 @@ fn clear_derived_tables(transaction: &WriteTransaction) -> Result<(), Error> {
     transaction.delete_table(tables::UNFINISHED.definition)?;
     transaction.delete_table(tables::EVENTS.definition)?;
     transaction.delete_table(tables::LINKS.definition)?;
+    transaction.delete_table(tables::ENCRYPTED_SIZES.definition)?;
     transaction.delete_table(tables::COLLECTABLE.definition)?;
     transaction.delete_table(tables::SUMMARY.definition)?;
     transaction.delete_table(tables::BUCKET_USAGE.definition)?;
@@ -285,8 +286,8 @@ pub(crate) fn rebuild_derived_rows(
 
         let rows = memtables.change(0, begin_read)?;
         // No value with keys is written.
-let keys = Default::default();
-let mut batch = Batch::new(rows, &guards, hasher, &trash, &keys, usage, BTreeSet::new());
+        let keys = Default::default();
+        let mut batch = Batch::new(rows, &guards, hasher, &trash, &keys, usage, BTreeSet::new());
         for (key, record) in &page {
             batch.update_derived_rows(key, None, record)?;
         }

@@ -1058,71 +1058,71 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::fixture::cases(4000))]
-        #[test]
-        fn indexes_references_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
-            let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
-            let put = |change: &dyn Fn(&redb::WriteTransaction)| {
-                let transaction = database.begin_write().unwrap();
-                change(&transaction);
-                transaction.commit().unwrap();
-            };
-            put(&|transaction| tables::make(transaction).unwrap());
-            let recent = Memtables::default();
-            let guards = Guards::default();
-            let mut heard = Heard::default();
-            let mut usage = Usage::default();
-            let mut before = BTreeSet::new();
-            for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
-                let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
-                let hasher = ItemHasher::new("test");
-                let trash = TrashState::default();
-                let keys = FolderKeys::default();
-let mut batch = Batch::new(rows, &guards, &hasher, &trash, &keys, usage, BTreeSet::new());
-                // Like the writer, remove damaged copies before anything else in a commit.
-                for step in commit {
-                    let Step::Damage(bytes) = *step else { continue };
-                    let hash = ContentHash::of(&[bytes]);
-                    if here(&batch.rows).contains(&hash) {
-                        inline::remove(&mut batch.rows, hash).unwrap();
-                        batch.on_damage_report(hash, &crate::blocks::damage::Evidence::Inline, false).unwrap();
-                        before.remove(&hash);
-                        // Versions with these bytes, and versions that they cover, need not
-                        // stay readable.
-                        let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));
-                        let free = |at: u128, version: &Version| {
-                            lost.clone().any(|(other, lost)| *other == at && (lost == version || lost.dominates(version)))
-                        };
-                        heard.readable.retain(|(at, version)| !free(*at, version));
+            #![proptest_config(crate::fixture::cases(4000))]
+            #[test]
+            fn indexes_references_and_counters_agree_with_the_records_after_every_commit(steps in steps()) {
+                let database = Database::builder().create_with_backend(InMemoryBackend::new()).unwrap();
+                let put = |change: &dyn Fn(&redb::WriteTransaction)| {
+                    let transaction = database.begin_write().unwrap();
+                    change(&transaction);
+                    transaction.commit().unwrap();
+                };
+                put(&|transaction| tables::make(transaction).unwrap());
+                let recent = Memtables::default();
+                let guards = Guards::default();
+                let mut heard = Heard::default();
+                let mut usage = Usage::default();
+                let mut before = BTreeSet::new();
+                for (number, commit) in (0..).zip(steps.split(|step| matches!(step, Step::Commit))) {
+                    let rows = recent.change(number, || Ok(database.begin_read()?)).unwrap();
+                    let hasher = ItemHasher::new("test");
+                    let trash = TrashState::default();
+                    let keys = FolderKeys::default();
+    let mut batch = Batch::new(rows, &guards, &hasher, &trash, &keys, usage, BTreeSet::new());
+                    // Like the writer, remove damaged copies before anything else in a commit.
+                    for step in commit {
+                        let Step::Damage(bytes) = *step else { continue };
+                        let hash = ContentHash::of(&[bytes]);
+                        if here(&batch.rows).contains(&hash) {
+                            inline::remove(&mut batch.rows, hash).unwrap();
+                            batch.on_damage_report(hash, &crate::blocks::damage::Evidence::Inline, false).unwrap();
+                            before.remove(&hash);
+                            // Versions with these bytes, and versions that they cover, need not
+                            // stay readable.
+                            let lost = heard.versions.iter().filter(|(_, version)| hash_of(version) == Some(hash));
+                            let free = |at: u128, version: &Version| {
+                                lost.clone().any(|(other, lost)| *other == at && (lost == version || lost.dominates(version)))
+                            };
+                            heard.readable.retain(|(at, version)| !free(*at, version));
+                        }
                     }
-                }
-                for step in commit {
-                    match *step {
-                        Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
-                        Step::Arrive(bytes) => batch.add_block(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
-                        Step::Damage(_) | Step::Commit => (),
+                    for step in commit {
+                        match *step {
+                            Step::Hear { at, writer, bytes, apart } => hear(&mut heard, &mut batch, at, writer, bytes, apart),
+                            Step::Arrive(bytes) => batch.add_block(ContentHash::of(&[bytes]), 1, Some(&Bytes::copy_from_slice(&[bytes])), Location::default()).unwrap(),
+                            Step::Damage(_) | Step::Commit => (),
+                        }
+                        heard.note_readable(&here(&batch.rows));
+                        before.extend(here(&batch.rows));
                     }
-                    heard.note_readable(&here(&batch.rows));
-                    before.extend(here(&batch.rows));
-                }
-                let (outcome, _) = batch.finish().unwrap();
-                usage = outcome.usage;
-                guards.end_deletions(&outcome.deleted);
-                recent.publish(number + 1);
-                // Now and then the tables take the rows in memory.
-                if number % 3 == 2 {
-                    let rows = recent.freeze(number + 1);
-                    put(&|transaction| rows.put_into(transaction).unwrap());
-                    if number % 2 == 0 {
-                        recent.drop_frozen();
+                    let (outcome, _) = batch.finish().unwrap();
+                    usage = outcome.usage;
+                    guards.end_deletions(&outcome.deleted);
+                    recent.publish(number + 1);
+                    // Now and then the tables take the rows in memory.
+                    if number % 3 == 2 {
+                        let rows = recent.freeze(number + 1);
+                        put(&|transaction| rows.put_into(transaction).unwrap());
+                        if number % 2 == 0 {
+                            recent.drop_frozen();
+                        }
                     }
+                    let rows = recent.view(|| Ok(database.begin_read()?)).unwrap();
+                    check(&rows, &heard, &usage);
+                    let after = here(&rows);
+                    before.difference(&after).for_each(|gone| check_gone(*gone, &heard, &after));
+                    before = after;
                 }
-                let rows = recent.view(|| Ok(database.begin_read()?)).unwrap();
-                check(&rows, &heard, &usage);
-                let after = here(&rows);
-                before.difference(&after).for_each(|gone| check_gone(*gone, &heard, &after));
-                before = after;
             }
         }
-    }
 }

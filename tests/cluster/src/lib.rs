@@ -40,7 +40,7 @@ pub use self::events::Events;
 pub use self::http::{Answer, send, send_raw, try_send};
 pub use self::keys::{ROOT, key_id, root_key_variables};
 pub use self::network::{Network, alive, bootstrap};
-pub use self::node::{runtime_folder, Node, Start};
+pub use self::node::{Node, Start, runtime_folder};
 pub use self::server::Server;
 pub use self::sites::site_in_front_of;
 pub use self::transport::agent;

@@ -71,6 +71,7 @@ fn record(number: u32) -> RecordEntry {
             file_name: Some(format!("photo {number:06}.txt")),
             ..Blob::default()
         }),
+        encryption: Default::default(),
     });
     let mut versions = Record::default();
     versions.insert(Version::new(

@@ -146,6 +146,7 @@ impl ClientRequest {
                 file_name: seed.is_multiple_of(3).then(|| format!("{seed}.bin")),
                 ..Blob::default()
             }),
+            encryption: Default::default(),
         };
         Self::of(blob, Change::Put(payload), Some(bytes))
     }

@@ -218,6 +218,7 @@ fn record(number: u64) -> RecordEntry {
         size: 0,
         media_type,
         kind: Default::default(),
+        encryption: Default::default(),
     });
     let mut versions = Record::default();
     versions.insert(Version::new(

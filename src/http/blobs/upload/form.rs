@@ -113,9 +113,10 @@ async fn receive_files(
             meter.take(chunk)
         });
         let destination = service.blobs.target(None, None, options)?;
+        let plan = service.encryption.plan_blob(None, template.is_public)?;
         let kept = service
             .blobs
-            .receive(ticket, destination, None, Shape::DigestedFile, chunks)
+            .receive(ticket, destination, plan, Shape::DigestedFile, chunks)
             .await?;
         check_digest(&expected_digests, kept.sha256)?;
         // The file is written only when the whole form has arrived.

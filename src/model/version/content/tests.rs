@@ -40,6 +40,7 @@ fn payload(kind: PayloadKind) -> Content {
         size: MAX_SIZE,
         media_type: "a/\"b\"".into(),
         kind,
+        encryption: Default::default(),
     })
 }
 
@@ -101,6 +102,7 @@ fn upload() -> Upload {
         checksum,
         incarnation: Incarnation(1),
         charged_to,
+        encrypted: None,
     }
 }
 
@@ -197,7 +199,7 @@ fn bucket() -> BucketSettings {
         ),
         transition_minimum: Some("size".into()),
         max_retention_days: Some(1),
-        wants_encryption: true,
+        encryption: Some(false),
         import: Some(ImportState::default()),
         events: vec![EventRule {
             webhook: "hook".into(),
@@ -470,7 +472,11 @@ fn two_versions_with_the_longest_lists_fit_into_a_record() {
         size: 1,
     });
     let extent = Extent::join(vec![
-        crate::blocks::Segment { block, plain };
+        crate::blocks::Segment {
+            block,
+            plain,
+            encryption: None,
+        };
         crate::blocks::MAX_BLOCKS
     ])
     .unwrap();

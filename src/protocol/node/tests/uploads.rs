@@ -67,6 +67,7 @@ fn node_with_upload() -> Node<MemoryStore> {
         checksum: None,
         incarnation: Incarnation(1),
         charged_to: None,
+        encrypted: None,
     };
     let begin = Write::new(Some(upload_record()), Change::Begin(upload.into()));
     submit(&mut node, begin).unwrap();

@@ -92,6 +92,10 @@ impl EventOutbox {
                 key: place.key.to_owned(),
                 version: version_id.filter(|_| config.versioning.is_some()),
                 content,
+                encrypted: payload.and_then(|payload| {
+                    let fields = payload.encrypted_fields()?;
+                    Some(fields.summary.clone())
+                }),
             };
             self.push(place.owner, webhook, event);
         }

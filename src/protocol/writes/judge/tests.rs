@@ -55,6 +55,7 @@ fn beginning() -> Version {
         checksum: None,
         incarnation: Incarnation(1),
         charged_to: None,
+        encrypted: None,
     };
     let content = Content::Upload(upload.into());
     fixture::write(&Record::default(), upload_id().node, 1, content)

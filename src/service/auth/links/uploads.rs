@@ -149,10 +149,11 @@ impl Service {
         let target = self
             .blobs
             .target(Some(blob), Some(&object.bucket), &options)?;
+        let plan = self.encryption.plan_object(&object, false)?;
         let ticket = self.blobs.admit(uploader, length.unwrap_or(0)).await?;
         let kept = self
             .blobs
-            .receive(&ticket, target, Some(&object), Shape::DigestedFile, chunks)
+            .receive(&ticket, target, plan, Shape::DigestedFile, chunks)
             .await?;
 
         // The folder may have become public while the bytes were arriving.

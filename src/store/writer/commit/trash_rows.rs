@@ -45,6 +45,9 @@ impl Batch<'_> {
             .insert_bytes(tables::TRASH, &row.key(), row.encode().into());
         self.rows
             .insert(tables::TRASH_EXPIRIES, &row.expiry_key(), ());
+        if let Some(key) = tables::sizes::trash_key(&row) {
+            self.rows.insert(tables::TRASH_SIZES, &key, ());
+        }
         if is_listed {
             usage.entries += 1;
             usage.dropped += u64::from(row.entry.removed.is_none());
@@ -87,6 +90,9 @@ impl Batch<'_> {
 
         self.rows.remove(tables::TRASH, &row.key());
         self.rows.remove(tables::TRASH_EXPIRIES, &row.expiry_key());
+        if let Some(key) = tables::sizes::trash_key(row) {
+            self.rows.remove(tables::TRASH_SIZES, &key);
+        }
         if row.is_listed {
             usage.entries -= 1;
             usage.dropped -= u64::from(row.entry.removed.is_none());

@@ -23,6 +23,7 @@ impl ClientRequest {
             checksum: None,
             incarnation: Incarnation(1),
             charged_to: None,
+            encrypted: None,
         };
         Self::of(
             Some(id.record(OwnerId::FOUNDER)),

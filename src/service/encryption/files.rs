@@ -1,0 +1,165 @@
+//! Encrypts the digests and headers of files before they are written, and decrypts them for
+//! clients.
+//!
+//! 1. The core refuses a payload that was not encrypted here, so none can be forgotten.
+//! 2. A download fails without the key. A list does not: it shows the keyed entity tag instead,
+//!    with which the file can still be deleted.
+
+use std::sync::Arc;
+
+use gossip_cdn_protocol::model::blocks::Extent;
+use gossip_cdn_protocol::model::blocks::upload::Upload;
+use gossip_cdn_protocol::model::bucket::events::BucketEvent;
+use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
+use gossip_cdn_protocol::model::encryption::{KeyError, Keyring, PayloadEncryption};
+use gossip_cdn_protocol::{BlobId, Content, ContentHash, Payload, Record};
+use gossip_cdn_store::ListedObject;
+
+use super::Encryption;
+use crate::Error;
+
+impl Encryption {
+    /// Gives the payload of `change`, if it has one, the form in which the record `blob` stores it.
+    pub(crate) fn encrypt_change(&self, blob: BlobId, change: &mut Change) -> Result<(), Error> {
+        if let Change::Put(payload) = change
+            && payload.encryption == PayloadEncryption::Decrypted
+        {
+            // No node can check the limits of what it cannot read.
+            payload.validate_kind().map_err(Error::Object)?;
+            *payload = self.keyring()?.encrypt_payload(blob, payload.clone())?;
+        }
+        Ok(())
+    }
+
+    /// Makes the entity tags in a `condition` on `blob` match an encrypted version too.
+    pub(crate) fn add_keyed_tags(
+        &self,
+        blob: BlobId,
+        condition: &mut Condition,
+    ) -> Result<(), Error> {
+        for precondition in &mut condition.0 {
+            if let Precondition::HasTag(tags) | Precondition::LacksTag(tags) = precondition
+                && self.is_available()
+            {
+                self.keyring()?.add_keyed_tags(blob, tags);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a payload of the record `blob` as its uploader has described it. Fails unless this
+    /// node can read the file.
+    pub(crate) fn decrypt(&self, blob: BlobId, payload: &Payload) -> Result<Payload, Error> {
+        if payload.encrypted_fields().is_none() {
+            return Ok(payload.clone());
+        }
+        Ok(self.keyring()?.decrypt_payload(blob, payload)?)
+    }
+
+    /// Like [`Self::decrypt`], but returns the stored form if that fails.
+    pub fn try_decrypt(&self, blob: BlobId, payload: &Payload) -> Payload {
+        self.decrypt(blob, payload)
+            .unwrap_or_else(|_| payload.clone())
+    }
+
+    /// Returns the record `blob` with the digests of its files and their blocks in plain form, as
+    /// far as this node has the keys. The result is only good for showing.
+    pub fn for_display(&self, blob: BlobId, record: Record) -> Record {
+        if !record.payloads().any(Payload::is_encrypted) {
+            return record;
+        }
+        let mut versions = record.versions().to_vec();
+        for version in &mut versions {
+            if let Content::Payload(payload) = &mut version.content
+                && let Ok(shown) = self.with_plain_hashes(blob, payload)
+            {
+                *payload = shown;
+            }
+        }
+        versions.into()
+    }
+
+    fn with_plain_hashes(&self, blob: BlobId, stored: &Payload) -> Result<Payload, Error> {
+        let keyring = self.keyring()?;
+        let mut payload = keyring.decrypt_payload(blob, stored)?;
+        let mut segments = Vec::from_iter(payload.extent().segments());
+        for segment in &mut segments {
+            segment.plain = keyring.plain_block(blob, segment)?;
+        }
+        payload.list = Extent::join(segments).map_err(Error::internal)?.list;
+        Ok(payload)
+    }
+
+    /// Gives the encrypted ones among these `objects` of a bucket their real digests.
+    pub(crate) fn decrypt_listed<'a>(
+        &self,
+        guid_of: impl Fn(&str) -> BlobId,
+        objects: impl Iterator<Item = &'a mut ListedObject>,
+    ) -> Result<(), Error> {
+        for object in objects {
+            if let Some(encrypted) = &object.encrypted
+                && let Ok(summary) = self.keyring()?.decrypt(guid_of(&object.key), encrypted)
+            {
+                object.hash = summary.hash;
+                object.has_blake3 = summary.has_blake3;
+                object.tag = summary.etag;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `event` with the real entity tag of its object, if this node has the key. An event
+    /// must not hold up its queue for good.
+    pub(crate) fn decrypt_event(&self, event: &BucketEvent) -> BucketEvent {
+        let mut event = event.clone();
+        let blob = BlobId::of_key(self.0.owner, &event.bucket, &event.key);
+        if let Some(encrypted) = &event.encrypted
+            && let Some((_, entity_tag, _)) = &mut event.content
+            && let Ok(keyring) = self.keyring()
+            && let Ok(summary) = keyring.decrypt(blob, encrypted)
+        {
+            *entity_tag = summary.entity_tag();
+        }
+        event
+    }
+
+    /// Returns a stored multipart upload with its headers.
+    pub(crate) fn decrypt_upload(&self, mut upload: Upload) -> Result<Upload, Error> {
+        if upload.encrypted.is_some() {
+            self.keyring()?.decrypt_upload(&mut upload)?;
+        }
+        Ok(upload)
+    }
+
+    /// Replaces the keyed hash in a failed precondition on `blob` with the hash that clients know.
+    pub(crate) fn decrypt_error(&self, blob: BlobId, error: Error) -> Error {
+        if let Error::Precondition(Some(hash)) = error
+            && let Some(plain) = self.plain_hash(blob, hash)
+        {
+            return Error::Precondition(Some(plain));
+        }
+        error
+    }
+
+    fn plain_hash(&self, blob: BlobId, stored: ContentHash) -> Option<ContentHash> {
+        let record = self.0.store.blob(blob).ok()??;
+        let payload = record.payloads().find(|payload| payload.hash == stored)?;
+        Some(self.decrypt(blob, payload).ok()?.hash)
+    }
+
+    /// Returns the keys with which the blocks of `extent` in the record `blob` are read, or `None`
+    /// if they are not encrypted.
+    pub(crate) fn keyring_for(
+        &self,
+        blob: BlobId,
+        extent: &Extent,
+    ) -> Result<Option<Arc<Keyring>>, Error> {
+        if !extent.is_encrypted() {
+            return Ok(None);
+        }
+        if blob.owner() != Some(self.0.owner) {
+            return Err(KeyError::OtherOwner.into());
+        }
+        Ok(Some(self.keyring()?))
+    }
+}
