@@ -11,7 +11,7 @@ use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_protocol::model::purge::PurgeTarget;
+use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use gossip_cdn_server::body::{Body, RefusedBody, most_bytes};
 use gossip_cdn_server::timeout::ClientTimeout;
 use hyper_util::rt::TokioIo;

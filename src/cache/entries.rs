@@ -17,7 +17,7 @@ use bytes::Bytes;
 use gossip_cdn_platform::memory_cache;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::purge::{PurgeNumber, PurgeTarget};
+use gossip_cdn_protocol::model::owner::purge::{PurgeNumber, PurgeTarget};
 use gossip_cdn_store::Store;
 use parking_lot::Mutex;
 use quick_cache::Weighter;

@@ -16,7 +16,7 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use bytes::Bytes;
 use gossip_cdn_platform::clock::random_bytes;
-use gossip_cdn_protocol::model::purge::PurgeTarget;
+use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 

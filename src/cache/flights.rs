@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::purge::PurgeNumber;
+use gossip_cdn_protocol::model::owner::purge::PurgeNumber;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use actix_web::http::header::{self, HeaderMap};
 use bytes::Bytes;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::purge::PurgeNumber;
+use gossip_cdn_protocol::model::owner::purge::PurgeNumber;
 use gossip_cdn_server::request::reuse::BodySource;
 use gossip_cdn_service::read::reuse::NetworkClock;
 

@@ -1,4 +1,5 @@
-//! Spreads purges among the nodes of an owner. [`gossip_cdn_protocol::model::purge`] has the rules.
+//! Spreads purges among the nodes of an owner. [`gossip_cdn_protocol::model::owner::purge`] has the
+//! rules.
 //!
 //! 1. The node that gets a purge pushes its list to all others, and reports those that do not
 //!    confirm it.
@@ -19,7 +20,7 @@ use futures_util::{StreamExt as _, stream};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
-use gossip_cdn_protocol::model::purge::{PurgeList, PurgeMessage, PurgeTarget, Purges};
+use gossip_cdn_protocol::model::owner::purge::{PurgeList, PurgeMessage, PurgeTarget, Purges};
 use gossip_cdn_runtime::owner_calls::OwnerCall;
 use gossip_cdn_schema::cache::PurgeResponse;
 use gossip_cdn_server::problem::Problem;
@@ -40,7 +41,7 @@ const MAX_CONCURRENT_CALLS: usize = 64;
 
 impl Worker {
     /// Purges the targets at all nodes of the owner, and reports which nodes have confirmed that.
-    /// Accepts at most [`gossip_cdn_protocol::model::purge::WINDOW`] targets.
+    /// Accepts at most [`gossip_cdn_protocol::model::owner::purge::WINDOW`] targets.
     pub fn purge(&self, targets: Vec<PurgeTarget>) -> LocalBoxFuture<'_, PurgeResponse> {
         Box::pin(self.purge_unboxed(targets))
     }

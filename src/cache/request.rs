@@ -9,7 +9,7 @@ use actix_web::http::Method;
 use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::web::Data;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::purge::PurgeTarget;
+use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::serve::Departure;

@@ -57,7 +57,7 @@ use health::scrub;
 use screen::Screen;
 
 pub use self::backup::{DownloadArgs, RestoreSource};
-pub use self::credentials::local_node::secret as configured_secret;
+pub use self::credentials::local_node::secrets as configured_secrets;
 pub use self::error::exit_code;
 use self::files::copy::Originals;
 use self::health::recover;

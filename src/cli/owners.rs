@@ -170,6 +170,18 @@ pub(crate) async fn unencrypted_buckets(client: &Client) -> Result<Option<String
     Ok((!names.is_empty()).then(|| names.join(", ")))
 }
 
+/// Says which private files a new guest will be able to read.
+async fn note_what_guest_reads(screen: &Screen, client: &Client) -> Result<(), CommandError> {
+    screen.note("The guest can read every file that `gossip-cdn ls` does not mark as encrypted.");
+    if let Some(buckets) = unencrypted_buckets(client).await? {
+        screen.note(&format!(
+            "These private buckets do not encrypt new files: {buckets}. To change that, run \
+             `gossip-cdn bucket set BUCKET --encryption true`."
+        ));
+    }
+    Ok(())
+}
+
 /// Runs `member invite`: creates an invitation, and prints the command with which a node joins.
 pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
     let InviteArgs {
@@ -216,11 +228,8 @@ pub(crate) async fn invite(screen: &Screen, arguments: InviteArgs) -> Outcome {
          join, so send it over a private channel.",
         printable(&answer.until)
     ));
-    if is_for_guest && let Some(buckets) = unencrypted_buckets(&client).await? {
-        screen.note(&format!(
-            "The guest will be able to read these private buckets: {buckets}. `gossip-cdn bucket \
-             set BUCKET --encryption true` protects the files that are uploaded afterwards."
-        ));
+    if is_for_guest {
+        note_what_guest_reads(screen, &client).await?;
     }
     if works_only_locally(&invitation) {
         screen.note(

@@ -32,8 +32,8 @@ use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::admission::founding::Plan;
 use gossip_cdn_protocol::model::admission::{Configured, Enrolment, OwnerKey};
 use gossip_cdn_protocol::model::trash::TrashPeriod;
-use gossip_cdn_protocol::{Member, NetworkId};
-use gossip_cdn_service::readiness::joining::JoinState;
+use gossip_cdn_protocol::{ContentHash, Member, NetworkId};
+use gossip_cdn_service::readiness::joining::{JoinState, Waiting};
 use gossip_cdn_store::{Identity, OpenError, Options, Owner, Store, Writer, set_aside};
 
 use self::state_file::StateFile;
@@ -49,6 +49,8 @@ struct Opening<'a> {
     announcer: &'a mut Announcer,
     /// The node's key, if it needs a new one.
     fresh_key: [u8; 32],
+    /// With a secret, `fresh_key` follows from this: see [`Waiting::key`].
+    seed: ContentHash,
 }
 
 /// Opens the store in the data folder `dir`. If its database is damaged, tries to set it aside and
@@ -74,13 +76,18 @@ pub(super) async fn open(
         source,
     })?;
 
+    let seed = ContentHash(clock::entropy()?);
     let mut opening = Opening {
         config,
         dir,
         state_file,
         listener,
         announcer,
-        fresh_key: clock::entropy()?,
+        fresh_key: match &config.secrets {
+            Some(secrets) => Waiting::key(seed, &secrets.current),
+            None => seed.0,
+        },
+        seed,
     };
     let (store, writer) = match Box::pin(opening.open()).await {
         Err(StartError::Store(error @ OpenError::Database { .. })) => {
@@ -193,7 +200,7 @@ impl Opening<'_> {
         } else if is_new {
             // If an earlier start has already waited, the peers know the node by that key.
             let waiting = self.begin_waiting()?;
-            self.fresh_key = waiting.key(secret);
+            self.fresh_key = Waiting::key(waiting.seed, secret);
             let (plan, entrances) = match earlier_network {
                 Some(network) => self.await_network(network, secret).await?,
                 None => self.find_network(waiting, secret).await?,

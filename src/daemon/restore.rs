@@ -127,18 +127,19 @@ struct Draft {
 /// Prepares a data folder for a new node, after [`RestoreArgs::check`]. Blocks.
 ///
 /// `backup` is a folder of pieces, and the manifest of the generation to restore. Without it, the
-/// data folder must hold a copy of a node's folder. `secret` is the text of the configured network
-/// secret.
+/// data folder must hold a copy of a node's folder. `secrets` are the configured network
+/// secrets, the current one first.
 pub fn restore(
     args: &RestoreArgs,
     backup: Option<(&Path, &Manifest)>,
-    secret: Option<&str>,
+    secrets: &[String],
 ) -> Result<Restored, RestoreError> {
     let data = &args.data;
-    let secret = secret.map(str::parse::<NetworkSecret>).transpose();
-    let secret =
-        secret.map_err(|error| RestoreError::Usage(format!("GOSSIP_CDN_SECRET: {error}")))?;
-    let keys = FolderKeys::of(&secret);
+    let parsed = secrets.iter().map(|text| text.parse());
+    let secrets: Vec<NetworkSecret> = parsed
+        .collect::<Result<_, _>>()
+        .map_err(|error| RestoreError::Usage(format!("GOSSIP_CDN_SECRET: {error}")))?;
+    let keys = FolderKeys::of(&secrets);
     let draft = match backup {
         Some((folder, manifest)) => draft_from_backup(folder, manifest, args, &keys)?,
         None => draft_from_copy(data, &keys, args.without_keys)?,
@@ -147,7 +148,7 @@ pub fn restore(
     let store = give_new_identity(draft.restoration, draft.old_id, data, &state_file, &keys)?;
 
     let mut notes = draft.notes;
-    if secret.is_some() {
+    if !secrets.is_empty() {
         notes.push("the keys in the folder are encrypted with the configured secret".to_owned());
     }
     notes.push(format!(

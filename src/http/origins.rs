@@ -7,7 +7,7 @@ use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, post};
 use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::purge::PurgeTarget;
+use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use gossip_cdn_schema::cache::{CacheResponse, PurgeResponse};
 use gossip_cdn_server::exposition::{Samples, register_gauges};
 use gossip_cdn_server::request::{self, Action};

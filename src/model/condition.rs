@@ -405,6 +405,17 @@ mod tests {
     /// The second in which the versions are written.
     const SECOND: u64 = 100;
 
+    #[test]
+    fn a_plain_upload_does_not_fit_a_bucket_that_has_turned_encryption_on() {
+        let plain_upload = Condition(vec![Precondition::BucketIsPlain]);
+        for (encryption, fits) in [(None, true), (Some(false), true), (Some(true), false)] {
+            let mut settings = BucketSettings::new("docs", Incarnation(1), Default::default());
+            settings.config.encryption = encryption;
+            assert_eq!(plain_upload.fits_bucket(&settings), fits);
+            assert!(Condition::default().fits_bucket(&settings));
+        }
+    }
+
     fn key() -> BlobId {
         BlobId::of_key(OwnerId::FOUNDER, "app", "key")
     }

@@ -11,7 +11,7 @@
 //! | encrypted files and secrets | [`encryption`] |
 //! | placement | [`layout`], with [`layout::rendezvous`] and [`layout::retention`] |
 //! | deleted files | [`trash`] |
-//! | the HTTP cache | [`purge`] |
+//! | the HTTP cache | [`owner::purge`] |
 //! | webhooks and their queues | [`owner::system`] |
 //! | for tests | [`fixture`], [`planted`] |
 
@@ -31,7 +31,6 @@ pub mod member;
 pub mod object;
 pub mod owner;
 pub mod planted;
-pub mod purge;
 pub mod record;
 pub mod signing;
 pub mod stamp;

@@ -21,6 +21,7 @@
 pub mod access_log;
 pub mod dns;
 pub mod hosts;
+pub mod purge;
 pub mod system;
 
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Runs `restore`, which needs both the client's download and the daemon's store.
 
-use gossip_cdn_cli::{DownloadArgs, RestoreSource, USAGE, configured_secret};
+use gossip_cdn_cli::{DownloadArgs, RestoreSource, USAGE, configured_secrets};
 use gossip_cdn_daemon::{self as daemon, RestoreArgs, RestoreError};
 use gossip_cdn_platform::threads::spawn_blocking;
 
@@ -11,9 +11,9 @@ pub(crate) async fn run(arguments: RestoreArgs, download: DownloadArgs) -> i32 {
     if let Err(error) = arguments.check() {
         return fail(&error, USAGE);
     }
-    let secret = configured_secret();
+    let secrets = configured_secrets();
     let Some(location) = &arguments.backup else {
-        let restore = move || daemon::restore(&arguments, None, secret.as_deref());
+        let restore = move || daemon::restore(&arguments, None, &secrets);
         return report_restore(in_thread(restore).await);
     };
     let source = match RestoreSource::open(location, download, &arguments.data).await {
@@ -24,8 +24,7 @@ pub(crate) async fn run(arguments: RestoreArgs, download: DownloadArgs) -> i32 {
     let is_local = arguments.local;
     let folder = source.folder().to_owned();
     let manifest = source.manifest().clone();
-    let restore =
-        move || daemon::restore(&arguments, Some((&folder, &manifest)), secret.as_deref());
+    let restore = move || daemon::restore(&arguments, Some((&folder, &manifest)), &secrets);
     let mut result = in_thread(restore).await;
     if let Ok(restored) = &mut result {
         restored.is_damaged |= source.report_missing_files(is_local, restored.is_damaged);

@@ -13,6 +13,7 @@ use s3s::crypto::{Checksum as _, Md5};
 use s3s::xml::{Deserialize as _, Deserializer};
 use s3s::{S3Response, dto};
 
+use super::buckets::encryption;
 use super::checksums::{
     CHECKSUM_TYPE, Checksummer, checksum_header, combine_crcs, fields, md5_hex,
     requested_algorithm, with_checksum,
@@ -47,7 +48,11 @@ pub(super) async fn complete_multipart_upload(
         payload,
         copies,
         written,
-    } = match call.service.multipart.begin_completion(named).await? {
+    } = match call
+        .service
+        .begin_completion(named, call.request.uploader())
+        .await?
+    {
         Progress::Completed(completed) => completed,
         Progress::Open(completion) => {
             complete(call, completion, &listed_parts, input.mpu_object_size).await?
@@ -89,6 +94,7 @@ async fn complete(
     listed_parts: &[dto::CompletedPart],
     declared_size: Option<i64>,
 ) -> Result<Completed, ApiError> {
+    encryption::check_upload(&call.request, &completion.upload)?;
     completion.parts = choose_parts(listed_parts, &completion.parts)?;
     let size: u64 = completion.parts.iter().map(|part| part.extent.size).sum();
     if let Some(declared_size) = declared_size

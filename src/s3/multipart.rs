@@ -17,7 +17,7 @@ use gossip_cdn_service::multipart::{NamedUpload, StoredPart};
 use gossip_cdn_service::read::Found;
 use s3s::{S3Response, dto};
 
-use super::buckets::encryption::confirmation;
+use super::buckets::encryption::{check_upload, confirmation};
 use super::checksums::{
     BodyVerifier, CHECKSUM_TYPE, multipart_checksum_type, requested_algorithm, with_checksum,
 };
@@ -160,6 +160,7 @@ pub(super) async fn upload_part(
     }
 
     let upload = call.service.multipart.find(named).await?;
+    check_upload(&call.request, &upload)?;
     let verifier = BodyVerifier::for_request(call, algorithm_of(&upload)).await?;
     let number = check_part_number(input.part_number)?;
     let chunks = verifier.request_body(input.body);
@@ -187,6 +188,7 @@ pub(super) async fn upload_part_copy(
     }
 
     let upload = call.service.multipart.find(named).await?;
+    check_upload(&call.request, &upload)?;
     let number = check_part_number(input.part_number)?;
     let source = copy::find_source(call, &input.copy_source).await?;
     let range_of =

@@ -12,12 +12,13 @@ use gossip_cdn_protocol::model::object::{HEADERS, Object};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::blobs::Opened;
-use gossip_cdn_service::objects::served_headers;
+use gossip_cdn_service::buckets::metadata::served_headers;
 use gossip_cdn_service::read::Found;
 use http1::HeaderMap;
 use s3s::{S3Response, dto};
 use send_wrapper::SendWrapper;
 
+use super::buckets::encryption;
 use super::caching::{self, CACHE_HEADERS};
 use super::checksums::{CHECKSUM_TYPE, with_checksum};
 use super::conditions::{is_modified, preconditions};
@@ -400,6 +401,7 @@ pub(super) async fn get_object(
     call: &Call,
     input: dto::GetObjectInput,
 ) -> OperationResult<dto::GetObjectOutput> {
+    encryption::check_read(&call.request)?;
     let found = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let found = found.with(call.prefetch.take());
 
@@ -448,6 +450,7 @@ pub(super) async fn head_object(
     call: &Call,
     input: dto::HeadObjectInput,
 ) -> OperationResult<dto::HeadObjectOutput> {
+    encryption::check_read(&call.request)?;
     let found = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
     let version = VersionInfo::of_readable(call, &found)?;
 

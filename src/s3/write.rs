@@ -14,9 +14,9 @@ use gossip_cdn_protocol::model::object::lock::Retention;
 use gossip_cdn_protocol::model::version::MAX_TEXT;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Kept, Shape, Target, WriteOptions};
-use gossip_cdn_service::buckets::{Bucket, RequiredBucket};
+use gossip_cdn_service::buckets::{Bucket, RequiredBucket, metadata};
 use gossip_cdn_service::encryption::StoragePlan;
-use gossip_cdn_service::{Error, media, objects};
+use gossip_cdn_service::{Error, media};
 use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
@@ -94,7 +94,7 @@ fn object_with_headers(request: &Request, bucket: &str, key: &str) -> Result<Obj
         .map(|(name, value)| (name.as_str(), value.as_bytes()))
         .filter(|(name, _)| !query.contains_key(*name));
     let from_query = query.iter().map(|(name, value)| (name.as_str(), *value));
-    objects::describe(bucket, key, from_headers.chain(from_query))
+    metadata::describe(bucket, key, from_headers.chain(from_query))
 }
 
 /// Removes `aws-chunked` from an object's `Content-Encoding`. That coding belongs to the request,

@@ -145,6 +145,9 @@ pub struct LiveVersion {
     /// The blocks of the content in their order, if it has several.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub blocks: Vec<BlockResponse>,
+    /// True if the version is encrypted; otherwise absent.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub encrypted: bool,
 }
 
 /// One block of a file, as clients read it: without compression.
@@ -270,6 +273,7 @@ impl LiveVersion {
             key,
             blake3,
             sha256,
+            encrypted,
             ..
         } = BlobResponse::of_version("", blob, live, now);
         let clock = live
@@ -292,6 +296,7 @@ impl LiveVersion {
             key,
             blake3,
             sha256,
+            encrypted,
             blocks: live.content.payload().map(list_blocks).unwrap_or_default(),
         }
     }

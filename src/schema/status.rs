@@ -203,6 +203,8 @@ pub struct Standing {
 pub struct KeyStanding {
     /// Whether the node lacks the key with which it should encrypt.
     pub missing: bool,
+    /// Whether a request has met a file under a key that the node still lacks.
+    pub unknown: bool,
     /// Whether the keys of replaced secrets are not yet stored under the current one.
     pub unsaved: bool,
     /// Whether files are encrypted, although the data folder has or has had their key in plain

@@ -15,6 +15,7 @@
 
 mod config;
 mod import;
+pub mod metadata;
 mod objects;
 pub mod versions;
 

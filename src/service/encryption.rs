@@ -18,13 +18,14 @@ mod upkeep;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use gossip_cdn_protocol::model::encryption::{DataKey, EarlierKeys, KeyError, Keyring};
+use gossip_cdn_protocol::model::encryption::{DataKey, DataKeyId, EarlierKeys, KeyError, Keyring};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_store::{Revision, Store};
 use parking_lot::RwLock;
 
 pub use self::choice::StoragePlan;
+pub(crate) use self::choice::began_plain;
 pub use self::upkeep::keep_data_keys;
 use crate::Error;
 
@@ -40,6 +41,8 @@ struct KeySources {
     known: Option<BTreeSet<DataKey>>,
     /// The keyring as of a revision of the store, once it has a current key.
     cached: RwLock<Option<(Revision, Arc<Keyring>)>>,
+    /// The key that a read or a list has last failed to find.
+    missed: RwLock<Option<DataKeyId>>,
 }
 
 impl Encryption {
@@ -53,6 +56,7 @@ impl Encryption {
                 .node_credentials
                 .map(|credentials| credentials.secrets.data_keys),
             cached: RwLock::default(),
+            missed: RwLock::default(),
         }))
     }
 
@@ -90,6 +94,13 @@ impl Encryption {
             *sources.cached.write() = Some((revision, Arc::clone(&keyring)));
         }
         Ok(keyring)
+    }
+
+    /// Remembers for `doctor` if `error` is about a key that this node lacks.
+    fn note(&self, error: &KeyError) {
+        if let KeyError::Missing(id) = error {
+            *self.0.missed.write() = Some(*id);
+        }
     }
 
     /// Reads the record with the keys of replaced secrets.

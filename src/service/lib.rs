@@ -10,7 +10,7 @@
 //! - [`read`]: finding a version and its bytes.
 //! - [`blobs`]: uploading, copying and deleting blobs.
 //! - [`buckets`]: buckets and their settings.
-//! - [`objects`], [`media`]: the metadata and the media type of an upload.
+//! - [`media`]: the media type of an upload.
 //! - [`encryption`]: the keys of the owner, and what is encrypted with them.
 //! - [`multipart`]: multipart uploads.
 //! - [`jobs`]: background jobs, and which node runs each of them.
@@ -41,7 +41,6 @@ pub mod media;
 pub mod messages;
 pub mod multipart;
 pub mod network;
-pub mod objects;
 pub mod pools;
 pub mod quota;
 pub mod read;

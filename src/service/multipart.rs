@@ -184,8 +184,8 @@ impl MultipartUploads {
         Ok((local_uploads, bytes))
     }
 
-    /// Begins an upload of `object`. Returns its id, and whether it is encrypted, once its record is
-    /// durable. Fails if the network has no capacity, or the client has too many unfinished
+    /// Begins an upload of `object`. Returns its id, and whether it is encrypted, once its record
+    /// is durable. Fails if the network has no capacity, or the client has too many unfinished
     /// uploads.
     pub async fn begin(
         &self,

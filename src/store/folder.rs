@@ -116,6 +116,12 @@ pub enum OpenError {
          the secret does; use those of its network, or choose another folder with --data"
     )]
     OtherNetwork,
+    /// It belongs to a guest who has another secret than the one beside the invitation.
+    #[error(
+        "this guest has joined with another secret, and cannot replace it; nothing was changed. \
+         Remove GOSSIP_CDN_SECRET, or set it to what `gossip-cdn secret` prints at this node"
+    )]
+    OtherGuestSecret,
     /// Its keys are encrypted with a secret that the options lack.
     #[error(
         "the keys in the data folder {} are encrypted with a network secret that is not in the \

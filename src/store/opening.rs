@@ -692,6 +692,12 @@ fn invited_contacts(
     let Enrolment::Invited(invitation) = entry else {
         return Ok(None);
     };
+    if let Some(key) = invitation.guest_key()
+        && credentials.owner_key().is_some()
+        && key.public() != credentials.owner_public_key()
+    {
+        return Err(OpenError::OtherGuestSecret);
+    }
     let addresses = invitation
         .entrances
         .iter()
@@ -718,7 +724,8 @@ fn enrolment_rows(
     };
     let fingerprint = credentials.owner_fingerprint();
     if secrets::is_key_exposed(view, identity, &options.folder_keys)? {
-        rows.push((tables::EXPOSED_UNDER, tables::to_json(&[], &fingerprint)?));
+        let owner = credentials.owner_public_key();
+        rows.push((tables::EXPOSED_UNDER, tables::to_json(&[], &owner)?));
     }
     let has_same_secret = old_credentials.is_some_and(|old| old.owner_fingerprint() == fingerprint);
     let mut ledger: Ledger = view.secret_json(options, tables::LEDGER)?;

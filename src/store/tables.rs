@@ -304,7 +304,7 @@ fn put_into<K: Key, V: Value>(
 pub(super) const SECRET: &str = "secret";
 /// In [`META`]: the keys of the node's owner, JSON.
 pub(super) const OWNER_SECRETS: &str = "owner-secrets";
-/// In [`META`]: the fingerprint of the last secret under which the folder had plain keys, JSON.
+/// In [`META`]: the public key of the last secret under which the folder had plain keys, JSON.
 pub(super) const EXPOSED_UNDER: &str = "exposed-under";
 /// In [`META`]: the incarnation, JSON.
 pub(super) const INCARNATION: &str = "incarnation";

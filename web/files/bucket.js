@@ -1,7 +1,7 @@
 // What the page shows and changes of a bucket as a whole: who may read it, its settings, and how programs connect.
 
-import { ask, credentials, isLocked } from '../api.js';
-import { commands, confirmed, h, informed } from '../dom.js';
+import { ask, isLocked } from '../api.js';
+import { confirmed, h } from '../dom.js';
 import { failed } from '../notices.js';
 import { buckets as texts, general } from '../texts.js';
 import { isPublic } from './addresses.js';
@@ -27,23 +27,10 @@ export function settings(bucket, done) {
   const remove = () => ask(`/-/buckets/${bucket.name}`, { method: 'DELETE' }).then(() => { location.hash = '#/files'; });
   return [access, isLocked && (bucket.public || bucket.public_prefixes.length > 0) && listing,
     bucket.keep_versions === 'off' && !bucket.site && button(texts.keepVersions, set('keep_versions=30d')),
+    isLocked && !bucket.encryption && !bucket.site && button(texts.encrypt, set('encryption=true'), `${texts.encrypt}?`, texts.encryptText, texts.encryptYes),
     button(texts.remove, remove, texts.removeTitle(bucket.name), texts.removeText, texts.removeYes)];
 }
 
-/** Lines that connect a program to a bucket. Without `key`, they have placeholders. */
-export function connectLines(bucket, key) {
-  const { id, secret } = key ?? (isLocked ? { id: 'KEY_ID', secret: 'SECRET' } : { id: 'gossip', secret: 'gossip-cdn' });
-  const { origin } = location;
-  return commands([
-    [texts.endpoint, origin],
-    [texts.variables, `export AWS_ENDPOINT_URL=${origin} AWS_REGION=us-east-1 AWS_ACCESS_KEY_ID=${id} AWS_SECRET_ACCESS_KEY=${secret}`],
-    // The AWS CLI of Debian 12 (2.9.19) ignores AWS_ENDPOINT_URL, and would call Amazon.
-    ['AWS CLI', `aws --endpoint-url ${origin} s3 ls s3://${bucket}`],
-    ['rclone', `rclone config create gossip s3 provider=Other endpoint=${origin} access_key_id=${id} secret_access_key=${secret}`],
-    !key && ['curl', `curl ${credentials}-T FILE ${origin}/-/buckets/${bucket}/`],
-  ]);
-}
-
 export const connectButton = (bucket) => h('button', {
-  type: 'button', onclick: () => informed(texts.connectTitle(bucket), isLocked && h('p', { className: 'soft' }, texts.connectHint), connectLines(bucket)),
+  type: 'button', onclick: () => import('../manage/connect.js').then((module) => module.showConnection(bucket), failed),
 }, texts.connect);

@@ -36,6 +36,7 @@ export function folderView(place, name, ...folders) {
     // Only `publish` keeps the files of a site and the list of its releases in step.
     if (bucket.site && site.hidden) { site.hidden = false; upload?.remove(); if (site.isConnected) stopDrops(); }
     show(facts, readers(bucket, prefix), bucket.consistency === 'eventual' && h('span', { className: 'chip' }, texts.eventual),
+      bucket.encryption && !bucket.site && h('span', { className: 'chip' }, texts.encrypted),
       bucket.usage && !prefix ? ` ${files.counted(bucket.usage.objects)} · ${size(bucket.usage.bytes)}` : null);
     const hasIndex = objects.some((object) => object.key === `${prefix}index.html`);
     const state = JSON.stringify([{ ...bucket, usage: null }, hasIndex]);

@@ -2,11 +2,11 @@
 
 import { ask, isLocked, read, sendJson } from '../api.js';
 import { commands, confirmed, h, informed, keepFocus, labelled, options, show } from '../dom.js';
-import { connectLines } from '../files/bucket.js';
 import { keyOf } from '../files/changes.js';
 import { date, tame } from '../format.js';
 import { asked, failed, notice, problem } from '../notices.js';
 import { files, general, titles } from '../texts.js';
+import { connectLines } from './connect.js';
 import { keys as texts } from './texts.js';
 
 export function keysView(place) {

@@ -1,7 +1,12 @@
-// The texts of the views for sites, keys, links, space and the trash.
+// The texts of the views for connecting, sites, keys, links, space and the trash.
 
 import { count, host, size } from '../format.js';
 import { DAY, plural } from '../texts.js';
+
+export const connecting = {
+  title: (name) => `Connect to ${name}`, hint: 'Replace KEY_ID and SECRET with a key from the Keys tab.',
+  endpoint: 'S3 endpoint', variables: 'Variables',
+};
 
 export const sites = {
   none: 'No sites yet.',

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::model::purge::{PurgeList, Purges};
+use gossip_cdn_protocol::model::owner::purge::{PurgeList, Purges};
 use gossip_cdn_store::checked_json;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
@@ -201,7 +201,7 @@ fn replay(text: &str, node: NodeId) -> Option<Purges> {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::model::purge::PurgeTarget;
+    use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 
     use super::*;
 

@@ -135,7 +135,7 @@ fn extract(
     let write_error = |error| CommandError::of_file("write", &path, &error);
     let plain_blocks = plain_blocks(file).map_err(|error| {
         CommandError::Failed(format!(
-            "it cannot be decrypted, because the node that made this backup lacked its key ({error})"
+            "the node that made this backup could not decrypt it ({error})"
         ))
     })?;
     if path.is_file() && holds(&path, &plain_blocks).map_err(write_error)? {

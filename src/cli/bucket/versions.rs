@@ -17,10 +17,10 @@ use crate::error::CommandError;
 use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, printable};
 
-const ENCRYPTION_NOTE: &str = "New files are encrypted from now on. To encrypt a file that is there \
-    already, copy it onto itself with an S3 client; its earlier versions and the trash stay as \
-    they are. The key comes from the network secret, so keep what `gossip-cdn secret` prints in a \
-    safe place: without a node, the secret or a backup, nobody can read these files.";
+const ENCRYPTION_NOTE: &str = "New files are encrypted from now on. Existing files, their \
+    earlier versions and the trash stay as they are; docs/encryption.md says how to encrypt them. \
+    The key comes from the network secret, so keep what `gossip-cdn secret` prints in a safe \
+    place: without a node, the secret or a backup, nobody can read these files.";
 
 /// Arguments of `bucket set`.
 #[derive(Debug, Args)]

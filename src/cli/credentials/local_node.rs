@@ -24,16 +24,27 @@ pub(super) fn url() -> String {
 }
 
 /// Returns the network secret that the node on this machine is configured with, if it can be read.
-pub fn secret() -> Option<String> {
-    secret_in(variable).or_else(|| secret_in(service_variable))
+pub(crate) fn secret() -> Option<String> {
+    secret_in(variable, "secret").or_else(|| secret_in(service_variable, "secret"))
 }
 
-/// Returns the network secret that a node's environment sets, directly or through a file.
-fn secret_in(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
-    if let Some(path) = variable("GOSSIP_CDN_SECRET_FILE") {
+/// Returns that secret, and then the one that it replaces, if that is configured too.
+pub fn secrets() -> Vec<String> {
+    let old =
+        || secret_in(variable, "old_secret").or_else(|| secret_in(service_variable, "old_secret"));
+    match secret() {
+        Some(current) => [current].into_iter().chain(old()).collect(),
+        None => Vec::new(),
+    }
+}
+
+/// Returns the secret `setting` that a node's environment sets, directly or through a file.
+fn secret_in(variable: impl Fn(&str) -> Option<String>, setting: &str) -> Option<String> {
+    let name = format!("GOSSIP_CDN_{}", setting.to_uppercase());
+    if let Some(path) = variable(&format!("{name}_FILE")) {
         return fs::read_to_string(path).ok();
     }
-    variable("GOSSIP_CDN_SECRET").or_else(|| configured(variable, "secret"))
+    variable(&name).or_else(|| configured(variable, setting))
 }
 
 /// Returns the value of a variable in the environment file of the systemd service.

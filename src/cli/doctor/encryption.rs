@@ -32,6 +32,14 @@ fn check_keys(keys: &KeyStanding) -> Option<Finding> {
             "start a node of the same owner that has the network secret",
         ));
     }
+    if keys.unknown {
+        return Some(Finding::fault(
+            "encryption",
+            "some files are encrypted under a network secret that this node does not have",
+            "discard no secret. If one is being replaced, finish that; otherwise restart a node \
+             with the other secret in GOSSIP_CDN_OLD_SECRET",
+        ));
+    }
     keys.exposed.then(|| {
         Finding::warning(
             "encryption",

@@ -64,7 +64,7 @@ pub(crate) enum Originals {
 }
 
 enum Source {
-    Blob(BlobId),
+    Blob { id: BlobId, is_encrypted: bool },
     Object(KeyRef),
 }
 
@@ -332,7 +332,10 @@ async fn plan_blob(
         .perform(Method::HEAD, &format!("/blobs/{}", blob.id))
         .await?;
     Ok(vec![PlannedCopy {
-        source: Source::Blob(blob.id),
+        source: Source::Blob {
+            id: blob.id,
+            is_encrypted: current.encrypted,
+        },
         etag: remote::header(&head, "etag").unwrap_or_default().to_owned(),
         size: current.size.unwrap_or_default(),
         created: String::new(),
@@ -377,7 +380,7 @@ impl Copier<'_> {
     /// Copies or moves one file, and returns its size.
     async fn perform(&self, copy: &PlannedCopy) -> Result<u64, CommandError> {
         let from = match &copy.source {
-            Source::Blob(id) => id.to_string(),
+            Source::Blob { id, .. } => id.to_string(),
             Source::Object(path) => path.to_string(),
         };
         self.ensure_copied(copy)
@@ -402,7 +405,7 @@ impl Copier<'_> {
     /// Deletes the source of a move, if it still has the content that was copied.
     async fn delete_source(&self, copy: &PlannedCopy) -> Result<(), CommandError> {
         let route = match &copy.source {
-            Source::Blob(id) => format!("/blobs/{id}"),
+            Source::Blob { id, .. } => format!("/blobs/{id}"),
             Source::Object(path) => path_of(&path.bucket, &path.key),
         };
         let send_delete = || {
@@ -438,7 +441,7 @@ impl Copier<'_> {
 
         let result = match &copy.source {
             Source::Object(path) => self.copy_object(path, copy).await,
-            Source::Blob(id) => self.copy_blob(*id, copy).await,
+            Source::Blob { id, is_encrypted } => self.copy_blob(*id, *is_encrypted, copy).await,
         };
         // The file in the way may be the copy that an interrupted run has made.
         let is_in_the_way = !self.force && matches!(result, Err(CommandError::Conflict(_)));
@@ -503,14 +506,21 @@ impl Copier<'_> {
     }
 
     /// Copies a blob that is in no bucket, by streaming its download into an upload.
-    async fn copy_blob(&self, id: BlobId, copy: &PlannedCopy) -> Result<(), CommandError> {
+    async fn copy_blob(
+        &self,
+        id: BlobId,
+        is_encrypted: bool,
+        copy: &PlannedCopy,
+    ) -> Result<(), CommandError> {
         let client = &self.client;
         let request = client
             .read(&format!("/blobs/{id}"))
             .insert_header((header::IF_MATCH, copy.etag.as_str()));
         let download = client.success(request.send()).await?;
 
-        let mut upload = client.write(Method::PUT, &path_of(&copy.to.bucket, &copy.to.key));
+        let query = if is_encrypted { "?encrypt=true" } else { "" };
+        let target = path_of(&copy.to.bucket, &copy.to.key) + query;
+        let mut upload = client.write(Method::PUT, &target);
         for name in ["content-type", "repr-digest"] {
             if let Some(value) = remote::header(&download, name) {
                 upload = upload.insert_header((name, value));

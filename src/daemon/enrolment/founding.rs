@@ -13,7 +13,7 @@ use gossip_cdn_protocol::model::admission::{
 };
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::wire::{Envelope, VERSION};
-use gossip_cdn_protocol::{ContentHash, Member, NodeId};
+use gossip_cdn_protocol::{Member, NodeId};
 use gossip_cdn_runtime::greeting::{Credential, Standing};
 use gossip_cdn_runtime::peers::Greeter;
 use gossip_cdn_schema::status::readiness::Unreadiness;
@@ -76,7 +76,7 @@ impl Opening<'_> {
             });
         }
         let waiting = Waiting {
-            seed: ContentHash(self.fresh_key),
+            seed: self.seed,
             plan: None,
             restore,
         };

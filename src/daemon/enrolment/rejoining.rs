@@ -2,7 +2,8 @@
 //!
 //! Its own keys are encrypted with the old secret, so it becomes a new node, and keeps its files.
 //! That must not happen because of a typing error. So a member of the folder's network has to prove
-//! that it has the configured secret.
+//! that it has the configured secret. Nor must it happen because a change of the secret was undone,
+//! which would put the newer key out of reach.
 
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::NetworkId;
@@ -27,13 +28,17 @@ impl Opening<'_> {
         else {
             return Err(error.into());
         };
-        if config.peers.is_empty() || !self.is_secret_of(folder.network, &secrets.current).await {
+        let keys = config.folder_keys();
+        let is_outdated = folder.replaced.is_some_and(|key| keys.contains(key));
+        if is_outdated
+            || config.peers.is_empty()
+            || !self.is_secret_of(folder.network, &secrets.current).await
+        {
             return Err(error.into());
         }
 
         let dir = self.dir.to_owned();
         let state_file = self.state_file.clone();
-        let keys = config.folder_keys();
         let restoring = spawn_blocking(move || restore_without_keys(&dir, &state_file, keys));
         let notes = restoring
             .await

@@ -56,8 +56,8 @@ pub(crate) async fn refuse_requests(
         "This node has stopped serving, because its network {} was created after the network \
          {}, which has the same secret. Nothing was deleted. Move its data folder aside, and \
          start it with the list of all peers (--peers): it then joins the older network. To \
-         read the files in the old folder, start a node on it with a new secret and on \
-         another port.",
+         read the files in the old folder, start a node on it on another port, with a new \
+         secret, and with the present one in GOSSIP_CDN_OLD_SECRET.",
         meeting.own.id, meeting.older
     );
     room.set_reason(&reason);

@@ -17,8 +17,8 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use gossip_cdn_cache::Content;
 use gossip_cdn_protocol::{BlobId, Payload, VersionId};
 use gossip_cdn_server::content_policy::ContentPolicy;
+use gossip_cdn_service::buckets::metadata::served_headers;
 use gossip_cdn_service::media::BYTES;
-use gossip_cdn_service::objects::served_headers;
 
 use crate::errors::EXPOSED;
 use crate::syntax::digests;

@@ -74,6 +74,9 @@ pub(crate) struct UploadQuery {
     /// Deletes the blob after this time, such as `7d` or `12h`. Objects in buckets expire by
     /// lifecycle rules instead.
     expires: Option<String>,
+    /// With `true`, the file is encrypted even if the settings do not demand it.
+    #[serde(default)]
+    encrypt: bool,
 }
 
 impl UploadQuery {
@@ -145,9 +148,10 @@ impl UploadQuery {
                  objects, use a lifecycle rule.",
             ));
         }
-        if self.name.is_some() && self.from_version.is_some() {
+        if (self.name.is_some() || self.encrypt) && self.from_version.is_some() {
             return Err(bad_query(
-                "`from_version` keeps the name of that version, so it cannot have `name`.",
+                "`from_version` keeps that version as it is, so it cannot have `name` or \
+                 `encrypt`.",
             ));
         }
         Ok(())
@@ -405,10 +409,12 @@ async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Erro
     let author = auth::principal(request);
     let object = target.object.as_deref();
     let plan = match object {
-        Some(object) => service.encryption.plan_object(object, false)?,
+        Some(object) => service.encryption.plan_object(object, query.encrypt)?,
         None => {
             let is_public = matches!(&kind, PayloadKind::Blob(blob) if blob.is_public);
-            service.encryption.plan_blob(target.blob, is_public)?
+            service
+                .encryption
+                .plan_blob(target.blob, is_public, query.encrypt)?
         }
     };
     let length = body::content_length(headers);
@@ -789,6 +795,7 @@ mod tests {
                 from_version: None,
                 visible: None,
                 public: None,
+                encrypt: false,
             }
             .copies()
             .ok()

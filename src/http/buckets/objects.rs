@@ -11,7 +11,8 @@ use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::blobs::BlobResponse;
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_server::content_policy::ContentPolicy;
-use gossip_cdn_service::{Error, Service, objects};
+use gossip_cdn_service::buckets::metadata;
+use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{Anybody, May, MayCreate, MayDelete, MayRead, Target as _};
 use crate::blobs::delete::remove_from;
@@ -259,5 +260,5 @@ pub(crate) fn object_metadata(path: &KeyPath, headers: &HeaderMap) -> Result<Obj
     let header_lines = headers
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_bytes()));
-    objects::describe(&path.bucket, &path.key, header_lines)
+    metadata::describe(&path.bucket, &path.key, header_lines)
 }

@@ -375,8 +375,8 @@ impl NodeCredentials {
         }
     }
 
-    /// Returns whether this node has joined as a guest with the key of `secret`, which was generated
-    /// before that, and so looks like the secret of a founder.
+    /// Returns whether this node has joined as a guest with the key of `secret`, which was
+    /// generated before that, and so looks like the secret of a founder.
     fn is_guest_with(&self, secret: &NetworkSecret) -> bool {
         self.admission.charter.is_some()
             && secret.guest.is_none()

@@ -107,6 +107,11 @@ impl Invitation {
         self
     }
 
+    /// Returns the key that [`Self::for_guest_with`] has set.
+    pub fn guest_key(&self) -> Option<&SecretKey> {
+        self.guest_key.as_ref()
+    }
+
     /// Returns the owner of the nodes that join with this invitation.
     pub fn owner(&self) -> OwnerId {
         match &*self.invited {

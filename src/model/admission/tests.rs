@@ -392,10 +392,10 @@ fn an_invitation_that_was_used_too_often_is_noticed() {
 fn a_node_that_came_second_with_the_invitation_of_a_guest_takes_one_of_that_guest() {
     let entry = Enrolment::Invited(key_of_ada().invite([4; 32], WallTime(5), 1, entrances()));
     let [first, second] = [20, 21].map(|n| joined(n, &for_ada()));
-    assert_eq!(
-        second.node.renewed(&second.key, Some(&entry)),
-        entry.node_credentials(&second.key).unwrap()
-    );
+    let mut expected = entry.node_credentials(&second.key).unwrap();
+    // It may have encrypted files with the key that it had made.
+    expected.secrets.data_keys = second.node.secrets.data_keys.clone();
+    assert_eq!(second.node.renewed(&second.key, Some(&entry)), expected);
     assert_eq!(
         first.node.renewed(&first.key, Some(&entry)),
         first.node,

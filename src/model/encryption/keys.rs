@@ -14,11 +14,14 @@ use super::{Encrypted, SecretField};
 use crate::ids::{BlobId, ContentHash, PublicKey};
 use crate::owner::OwnerId;
 use crate::owner::system::SystemRecord;
-use crate::record::Record;
+use crate::record::{Record, json};
 use crate::signing::{SecretKey, Signature};
 
-/// Most keys that a node takes from [`EarlierKeys`]. A precondition grows with each key.
+/// Most keys that a node takes from those entries of [`EarlierKeys`] that the thief of an earlier
+/// secret may have written. A precondition grows with each key.
 const MAX_KEYS: usize = 64;
+/// Most bytes of JSON in the entries under other keys that a node keeps when it writes its own.
+const MAX_OTHER_BYTES: usize = 256 << 10;
 const SIGNED: &[u8] = b"gossip-cdn: this is the data key of my secret";
 
 /// A key from which the keys of values and blocks are derived. `Debug` shows only its id.
@@ -182,6 +185,9 @@ impl EarlierKeys {
         // The entries under other keys stay for the nodes that have only those.
         let mut entries = self.0.clone();
         entries.retain(|other| other.key() != entry.key());
+        if json::size(&entries) > MAX_OTHER_BYTES {
+            entries.clear();
+        }
         entries.insert(entry);
         Ok(Some(Self(entries)))
     }
@@ -201,17 +207,19 @@ impl Keyring {
             current,
             earlier: known.clone(),
         };
-        // The thief of an earlier secret may have filled its entry, so the current one comes first.
         let current_id = keyring.current.as_ref().map(DataKey::id);
-        let mut entries = Vec::from_iter(&stored.0);
-        entries.sort_by_key(|entry| Some(entry.key()) != current_id);
-
-        let mut opened = Vec::new();
-        for entry in entries {
+        let mut trusted = Vec::new();
+        let mut doubtful = Vec::new();
+        for entry in &stored.0 {
             let keys = keyring.decrypt(EarlierKeys::blob(owner), entry);
-            opened.extend(keys.unwrap_or_default());
+            if Some(entry.key()) == current_id {
+                trusted.extend(keys.unwrap_or_default());
+            } else {
+                doubtful.extend(keys.unwrap_or_default());
+            }
         }
-        keyring.earlier.extend(opened.into_iter().take(MAX_KEYS));
+        doubtful.truncate(MAX_KEYS);
+        keyring.earlier.extend(trusted.into_iter().chain(doubtful));
         keyring.earlier.retain(|key| Some(key.id) != current_id);
         keyring
     }
@@ -298,7 +306,28 @@ pub(super) mod tests {
         stored = stored.updated(&keyring(&junk)).unwrap().unwrap();
         let keyring = reading(&[3, 2], &stored);
         assert!(keyring.keys().any(|found| *found == key(1)));
-        assert!(keyring.keys().count() <= MAX_KEYS + 2);
+        assert!(keyring.keys().count() <= MAX_KEYS + 3);
+    }
+
+    #[test]
+    fn keys_that_a_thief_has_stored_before_the_change_displace_no_real_one() {
+        let junk = Vec::from_iter([1].into_iter().chain(10..=255));
+        let mut stored = EarlierKeys::default()
+            .updated(&keyring(&junk))
+            .unwrap()
+            .unwrap();
+        for other in 10..40 {
+            let padding = keyring(&[&[other], &junk[..]].concat());
+            stored
+                .0
+                .extend(EarlierKeys::default().updated(&padding).unwrap().unwrap().0);
+        }
+
+        let stored = stored.updated(&reading(&[2, 1], &stored)).unwrap().unwrap();
+        assert!(json::size(&stored) < MAX_OTHER_BYTES);
+        let newcomer = reading(&[2], &stored);
+        assert!(newcomer.keys().any(|found| *found == key(1)));
+        assert_eq!(stored.updated(&newcomer), Ok(None));
     }
 
     #[test]

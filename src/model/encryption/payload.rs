@@ -1,4 +1,4 @@
-//! Hides the digests and the headers of an encrypted file, because a digest gives a short file away.
+//! Hides the digests and the headers of an encrypted file, since a digest gives a short file away.
 //!
 //! 1. In the stored payload, the hash and the entity tag are keyed hashes. So the leader judges
 //!    preconditions and recognizes retries without a key.

@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn released_versions_accept_their_neighbours_and_nothing_else() {
-        assert_eq!([12, 13, 14].map(accepted_by), [12..=13, 12..=14, 13..=15]);
+        assert_eq!([13, 14, 15].map(accepted_by), [13..=14, 13..=15, 14..=16]);
         assert_eq!([VERSION, VERSION + 1].map(check_version), [Ok(()); 2]);
         for theirs in [0, VERSION - 2, VERSION + 2, u32::MAX] {
             assert_eq!(check_version(theirs), Err(Incompatible { theirs }));

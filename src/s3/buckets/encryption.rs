@@ -1,6 +1,7 @@
 //! Server-side encryption with keys that the server manages (SSE-S3): its header, and the default
 //! of a bucket. Keys from a key server or from the client are refused.
 
+use gossip_cdn_protocol::model::blocks::upload::Upload;
 use http1::HeaderMap;
 use s3s::{S3Response, dto};
 
@@ -35,6 +36,28 @@ pub(crate) fn check(request: &Request, algorithm: &str) -> Result<(), ApiError> 
 /// Returns whether a request asks for encryption. [`check`] has accepted its algorithm.
 pub(crate) fn is_requested(request: &Request) -> bool {
     request.header_or_query(HEADER).is_some()
+}
+
+/// Refuses the read of an object that asks for encryption, as S3 does.
+pub(crate) fn check_read(request: &Request) -> Result<(), ApiError> {
+    if is_requested(request) {
+        return Err(api_error!(
+            InvalidArgument,
+            "Send {HEADER} only with a write. An object is decrypted without it."
+        ));
+    }
+    Ok(())
+}
+
+/// Refuses a request that asks for encryption, but continues an `upload` that began without it.
+pub(crate) fn check_upload(request: &Request, upload: &Upload) -> Result<(), ApiError> {
+    if is_requested(request) && upload.encrypted.is_none() {
+        return Err(api_error!(
+            InvalidRequest,
+            "This upload is not encrypted. Send {HEADER} with CreateMultipartUpload."
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the headers that confirm the encryption of an object or a part, if it `is_encrypted`.

@@ -20,6 +20,7 @@ use super::Buckets;
 use crate::Error;
 use crate::auth::{Principal, Resource};
 use crate::blobs::{Arrived, WriteOptions};
+use crate::encryption::began_plain;
 
 /// How many times a write is tried if other requests keep removing its bucket.
 const WRITE_TRIES: usize = 3;
@@ -288,6 +289,9 @@ impl Buckets {
         if let Some(object) = plain_upload(write)
             && self.blobs.encryption.is_required(object)?
         {
+            if object.upload.is_some() {
+                return Err(began_plain());
+            }
             let why = "Encryption was turned on while this file was arriving. Send it again.";
             return Err(Error::Busy(1, why.to_owned()));
         }
@@ -342,12 +346,10 @@ impl Buckets {
     }
 }
 
-/// Returns the object that `write` stores without encryption, if any. The completion of a multipart
-/// upload does not count: as in S3, the beginning of the upload has decided.
+/// Returns the object that `write` stores without encryption, if any.
 fn plain_upload(write: &Write) -> Option<&Object> {
     if let Change::Put(payload) = &write.change
         && !payload.is_encrypted()
-        && payload.upload().is_none()
     {
         return payload.object();
     }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | an object | its request asks for it, or its bucket says so, or else the owner's settings do |
 //! | a part | its upload is, or it is copied from an encrypted file |
-//! | a blob outside buckets | it is private, and the owner's settings say so |
+//! | a blob outside buckets | its request asks for it, or it is private and the owner says so |
 //! | the head of a site, which has its passwords | the network is closed |
 //! | any other object of a site's releases | its request asks for it |
 
@@ -57,12 +57,16 @@ impl Encryption {
         self.plan(Some(object), is_requested || self.is_required(object)?)
     }
 
-    /// Plans a part of `upload`. `source` is the file from which it is copied, if any.
+    /// Plans a part of `upload`. `source` is the file from which it is copied, if any. Fails if the
+    /// upload is plain, although by now it should not be.
     pub fn plan_part<'a>(
         &self,
         upload: &'a Upload,
         source: Option<&Payload>,
     ) -> Result<StoragePlan<'a>, Error> {
+        if upload.encrypted.is_none() && self.is_required(&upload.object)? {
+            return Err(began_plain());
+        }
         let is_encrypted = upload.encrypted.is_some() || source.is_some_and(Payload::is_encrypted);
         self.plan(Some(&upload.object), is_encrypted)
     }
@@ -72,11 +76,12 @@ impl Encryption {
         &self,
         blob: Option<BlobId>,
         is_public: bool,
+        is_requested: bool,
     ) -> Result<StoragePlan<'static>, Error> {
-        let is_encrypted = !is_public && self.is_default()?;
+        let is_encrypted = is_requested || (!is_public && self.is_default()?);
         if is_encrypted && blob.is_some_and(|blob| blob.owner().is_none()) {
-            let why = "Private files are encrypted here, but this GUID names no owner, and so has \
-                       no key. Upload with POST /blobs, or into a bucket.";
+            let why = "This file must be encrypted, but its GUID names no owner, and so has no \
+                       key. Upload with POST /blobs, or into a bucket.";
             return Err(Error::Conflict("no-encryption", why.to_owned()));
         }
         self.plan(None, is_encrypted)
@@ -130,4 +135,10 @@ impl Encryption {
         }
         Ok(StoragePlan { object, keyring })
     }
+}
+
+/// Returns the error for a multipart upload that began before its bucket turned encryption on.
+pub(crate) fn began_plain() -> Error {
+    let why = "Encryption was turned on after this upload began. Abort it, and begin a new one.";
+    Error::Part(why.to_owned())
 }

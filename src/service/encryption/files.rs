@@ -53,7 +53,8 @@ impl Encryption {
         if payload.encrypted_fields().is_none() {
             return Ok(payload.clone());
         }
-        Ok(self.keyring()?.decrypt_payload(blob, payload)?)
+        let result = self.keyring()?.decrypt_payload(blob, payload);
+        Ok(result.inspect_err(|error| self.note(error))?)
     }
 
     /// Like [`Self::decrypt`], but returns the stored form if that fails.
@@ -98,7 +99,10 @@ impl Encryption {
     ) -> Result<(), Error> {
         for object in objects {
             if let Some(encrypted) = &object.encrypted
-                && let Ok(summary) = self.keyring()?.decrypt(guid_of(&object.key), encrypted)
+                && let Ok(summary) = self
+                    .keyring()?
+                    .decrypt(guid_of(&object.key), encrypted)
+                    .inspect_err(|error| self.note(error))
             {
                 object.hash = summary.hash;
                 object.has_blake3 = summary.has_blake3;

@@ -40,8 +40,11 @@ impl Service {
         if !self.encryption.is_available() {
             return Ok(KeyStanding::default());
         }
+        let keyring = self.encryption.keyring()?;
+        let missed = *self.encryption.0.missed.read();
         Ok(KeyStanding {
-            missing: self.encryption.keyring()?.current().is_err(),
+            missing: keyring.current().is_err(),
+            unknown: missed.is_some_and(|id| keyring.keys().all(|key| key.id() != id)),
             unsaved: !self.are_keys_stored()?,
             exposed: self.store.has_encrypted_files(self.buckets.owner)?
                 && self.store.has_had_plain_keys()?,

@@ -10,18 +10,22 @@
 //!    plain and the log must order the write. Their blocks are then stored under new parts, as for
 //!    a copy.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::io::{Counting, Written};
-use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::blocks::upload::Upload;
+use gossip_cdn_protocol::model::blocks::{Extent, Segment};
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::upload_id::UploadId;
 use gossip_cdn_protocol::{Payload, Stamp};
+use gossip_cdn_server::write_queue::Uploader;
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::{MultipartUploads, NamedUpload, StoredPart, parse_id};
 use crate::auth::Principal;
-use crate::blobs::{Arrived, Kept, Opened, Target, WriteOptions};
+use crate::blobs::{Arrived, Kept, Opened, Shape, Target, WriteOptions};
 use crate::buckets::RequiredBucket;
 use crate::{Error, Service};
 
@@ -56,16 +60,7 @@ pub enum Progress {
 impl MultipartUploads {
     /// Locks an upload for its completion, and reads its parts. If an earlier request has already
     /// completed the upload, returns the object instead.
-    pub fn begin_completion<'a>(
-        &'a self,
-        request: NamedUpload<'a>,
-    ) -> LocalBoxFuture<'a, Result<Progress, Error>> {
-        Box::pin(self.begin_completion_unboxed(request))
-    }
-
-    /// Locks an upload and reads its parts, or returns the object if the upload is already
-    /// completed.
-    async fn begin_completion_unboxed(&self, request: NamedUpload<'_>) -> Result<Progress, Error> {
+    async fn lock_for_completion(&self, request: NamedUpload<'_>) -> Result<Progress, Error> {
         let id = parse_id(request.id)?;
         let lock = self.lock_of(id).write_owned().await;
         self.catch_up(request).await?;
@@ -147,7 +142,10 @@ impl MultipartUploads {
     ) -> Result<Completed, Error> {
         let extent = join_parts(&completion.parts)?;
         self.blobs.check_size(extent.size)?;
-        check_encrypted_throughout(&extent)?;
+        if is_encrypted_in_part(extent.segments()) {
+            let why = "A part was added during this request. Complete the upload again.";
+            return Err(Error::Busy(1, why.to_owned()));
+        }
         object.upload = Some(completion.upload.id);
 
         // The task continues if the client disconnects.
@@ -342,6 +340,58 @@ impl MultipartUploads {
 }
 
 impl Service {
+    /// Locks an upload for its completion, and reads its parts. If an earlier request has already
+    /// completed the upload, returns the object instead.
+    ///
+    /// If some parts were copied from an encrypted file, the others are encrypted first.
+    pub fn begin_completion<'a>(
+        &'a self,
+        request: NamedUpload<'a>,
+        uploader: Uploader,
+    ) -> LocalBoxFuture<'a, Result<Progress, Error>> {
+        Box::pin(async move {
+            let completion = match self.multipart.lock_for_completion(request).await? {
+                Progress::Open(open) if is_encrypted_in_part(segments_of(&open.parts)) => open,
+                progress @ (Progress::Open(_) | Progress::Completed(_)) => return Ok(progress),
+            };
+            let Completion {
+                upload,
+                parts,
+                _lock: lock,
+            } = *completion;
+            drop(lock);
+            for part in parts.iter().filter(|part| !part.extent.is_encrypted()) {
+                Box::pin(self.encrypt_part(request.author, uploader.clone(), &upload, part))
+                    .await?;
+            }
+            self.multipart.lock_for_completion(request).await
+        })
+    }
+
+    /// Replaces a plain part with an encrypted one that has the same bytes.
+    async fn encrypt_part(
+        &self,
+        author: &Principal,
+        uploader: Uploader,
+        upload: &Upload,
+        part: &StoredPart,
+    ) -> Result<(), Error> {
+        let size = part.extent.size;
+        let ticket = self.blobs.admit(uploader, size).await?;
+        let opened = self.open_part(upload, part).await?;
+        let chunks = opened.stream(0..size).map_err(Error::Disk).boxed_local();
+        let (target, _) = self.multipart.target_of(upload, part.number);
+        let plan = self.encryption.plan_object(&upload.object, true)?;
+        let shape = Shape::Part(Some(size));
+        let kept = self
+            .blobs
+            .receive(&ticket, target, plan, shape, chunks)
+            .await?;
+        self.multipart
+            .add_part(author, upload, part.number, kept, part.digests.clone())
+            .await
+    }
+
     /// Opens a part of an upload, to read it from its first byte.
     pub async fn open_part(&self, upload: &Upload, part: &StoredPart) -> Result<Opened, Error> {
         let blob = upload.id.part(self.buckets.owner, part.number);
@@ -351,20 +401,19 @@ impl Service {
     }
 }
 
-/// Fails if only some parts are encrypted. That happens if a plain upload has copied them from an
-/// encrypted file.
-fn check_encrypted_throughout(extent: &Extent) -> Result<(), Error> {
-    let mut segments = extent.segments();
-    if extent.is_encrypted() && segments.any(|segment| segment.encryption.is_none()) {
-        let why = "Some parts were copied from an encrypted file, and others are not encrypted. \
-                   Begin the upload again with x-amz-server-side-encryption: AES256.";
-        return Err(Error::Part(why.to_owned()));
-    }
-    Ok(())
+/// Returns whether only some of these `segments` are encrypted.
+fn is_encrypted_in_part(segments: impl Iterator<Item = Segment>) -> bool {
+    let with_bytes = segments.filter(|segment| segment.plain.size > 0);
+    BTreeSet::from_iter(with_bytes.map(|segment| segment.encryption.is_some())).len() > 1
+}
+
+fn segments_of<'a>(
+    parts: impl IntoIterator<Item = &'a StoredPart>,
+) -> impl Iterator<Item = Segment> {
+    parts.into_iter().flat_map(|part| part.extent.segments())
 }
 
 /// Returns the extent that consists of the blocks of these parts. Fails if they have too many.
 fn join_parts<'a>(parts: impl IntoIterator<Item = &'a StoredPart>) -> Result<Extent, Error> {
-    let segments = parts.into_iter().flat_map(|part| part.extent.segments());
-    Ok(Extent::join(segments).map_err(gossip_cdn_blocks::Error::from)?)
+    Ok(Extent::join(segments_of(parts)).map_err(gossip_cdn_blocks::Error::from)?)
 }

@@ -82,10 +82,10 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// Returns the node's key, by whose id its peers know it. It needs `secret`, so the state file
-    /// does not give it away.
-    pub fn key(&self, secret: &NetworkSecret) -> [u8; 32] {
-        let material = [secret.key().to_bytes(), self.seed.0].concat();
+    /// Returns the key of a node with that `seed`, by whose id its peers know it. It needs
+    /// `secret`, so the state file does not give it away.
+    pub fn key(seed: ContentHash, secret: &NetworkSecret) -> [u8; 32] {
+        let material = [secret.key().to_bytes(), seed.0].concat();
         blake3::derive_key("gossip-cdn 2027 key of a waiting node", &material)
     }
 }

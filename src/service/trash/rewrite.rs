@@ -304,7 +304,7 @@ impl TrashRestore<'_> {
             .file_of(entry.blob, payload.extent(), entry.version.writer)?;
         let plan = match payload.object() {
             Some(object) => encryption.plan_object(object, false)?,
-            None => encryption.plan_blob(target.blob, payload.is_public_blob())?,
+            None => encryption.plan_blob(target.blob, payload.is_public_blob(), false)?,
         };
         if payload.is_encrypted() || !plan.is_encrypted() {
             let kept = reader.upload_removed(ticket, &source, target).await?;

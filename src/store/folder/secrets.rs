@@ -29,6 +29,8 @@ const FILE_NAME: &str = "encryption.json";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptedFolder {
     key: DataKeyId,
+    /// The key that the folder had before, if its secret was ever replaced.
+    pub replaced: Option<DataKeyId>,
     /// The node that has last run in the folder.
     pub node: NodeId,
     /// Its network.
@@ -39,6 +41,7 @@ impl EncryptedFolder {
     fn new(key: DataKeyId, credentials: &NodeCredentials) -> Self {
         Self {
             key,
+            replaced: None,
             node: NodeId::from_public_key(&credentials.first.0),
             network: credentials.network.id,
         }
@@ -157,8 +160,14 @@ pub(crate) fn update_file(dir: &Path, identity: &Identity, keys: &FolderKeys) ->
     let (Some(key), Some(credentials)) = (keys.current(), &identity.node_credentials) else {
         return remove_if_present(&path);
     };
-    let folder = EncryptedFolder::new(key.id(), credentials);
-    if EncryptedFolder::read(dir) == Some(folder) {
+    let before = EncryptedFolder::read(dir);
+    let mut folder = EncryptedFolder::new(key.id(), credentials);
+    folder.replaced = match before {
+        Some(before) if before.key != folder.key => Some(before.key),
+        Some(before) => before.replaced,
+        None => None,
+    };
+    if before == Some(folder) {
         return Ok(());
     }
     // If the new file cannot be written, the old one must not refuse the right secret.
@@ -191,6 +200,6 @@ impl Store {
             return Ok(true);
         };
         let exposed = crate::reading(|| self.shared.view()?.meta(tables::EXPOSED_UNDER))?;
-        Ok(exposed == Some(credentials.owner_fingerprint()))
+        Ok(exposed == Some(credentials.owner_public_key()))
     }
 }

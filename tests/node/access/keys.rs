@@ -396,7 +396,7 @@ fn the_node_of_another_owner_reads_the_status_and_neither_reads_nor_changes_the_
             .get("g")
             .is_some()
     };
-    assert!(!has_fingerprint(&own), "an empty ledger costs nothing");
+    assert!(has_fingerprint(&own), "the ledger has the data key");
     let key = node.issue(&["read"]);
     assert!(has_fingerprint(&own) && !has_fingerprint(&guest));
     let nothing = json!({"ledger": {"keys": {}, "revoked": {}}});

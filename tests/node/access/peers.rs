@@ -197,7 +197,7 @@ fn the_later_of_two_networks_with_one_secret_stops_for_good_and_keeps_its_data()
     let secret = new_secret();
     let variables = [
         root_key_variables(ROOT),
-        vec![("GOSSIP_CDN_SECRET".to_owned(), secret)],
+        vec![("GOSSIP_CDN_SECRET".to_owned(), secret.clone())],
     ]
     .concat();
     let mut founder = Node::start_with(Start {
@@ -225,7 +225,10 @@ fn the_later_of_two_networks_with_one_secret_stops_for_good_and_keeps_its_data()
     assert_serves_nothing(&founder, "Nothing was deleted");
 
     founder.server.kill();
-    founder.restart_with_variables(vec![("GOSSIP_CDN_SECRET".to_owned(), new_secret())]);
+    founder.restart_with_variables(vec![
+        ("GOSSIP_CDN_SECRET".to_owned(), new_secret()),
+        ("GOSSIP_CDN_OLD_SECRET".to_owned(), secret),
+    ]);
     eventually("with another secret, its files can be read", || {
         founder.read(&new).body == b"new"
     });

@@ -356,7 +356,7 @@ fn bad_messages_are_refused_each_in_its_way_and_change_nothing() {
     post("exchange", &json, b"{\"v\":").problem(400);
     post("rumors", &json, b"\xff\xfe").problem(400);
     post("exchange", &[("content-type", "text/plain")], b"{}").problem(415);
-    post("records", &json, &vec![b' '; 15 << 20]).problem(413);
+    post("records", &json, &vec![b' '; 17 << 20]).problem(413);
 
     let message = |change: fn(&mut Value)| {
         let mut message = fake.envelope(json!({"records": [record(fake.id, hash, 1)]}));

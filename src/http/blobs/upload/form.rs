@@ -6,11 +6,11 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::model::version::{Blob, PayloadKind};
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_server::write_queue::{Ticket, Uploader};
+use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::blobs::{Arrived, Shape, WriteOptions};
 use gossip_cdn_service::media::{BYTES, TypeDetector};
 use gossip_cdn_service::quota::UploadMeter;
-use gossip_cdn_service::{Error, Service};
 
 use super::{
     Upload, bad_digest, check_digest, content_type, disposition_name, file_name, publish,
@@ -59,7 +59,7 @@ pub(super) async fn store(upload: &Upload) -> Result<HttpResponse, Error> {
     };
     let form = Multipart::new(headers, body.clone());
     let files = receive_files(
-        service, &ticket, form, &mut meter, &template, &options, &author,
+        upload, &ticket, form, &mut meter, &template, &options, &author,
     )
     .await?;
     body::read_epilogue(&mut body, service.settings.client_timeout).await?;
@@ -78,7 +78,7 @@ pub(super) async fn store(upload: &Upload) -> Result<HttpResponse, Error> {
 /// Receives every file of `form` without publishing it, and discards the other fields. Each file
 /// gets its own name, and the other metadata of `template`.
 async fn receive_files(
-    service: &Service,
+    upload: &Upload,
     ticket: &Ticket,
     mut form: Multipart,
     meter: &mut UploadMeter,
@@ -86,6 +86,7 @@ async fn receive_files(
     options: &WriteOptions,
     author: &Principal,
 ) -> Result<Vec<Arrived>, Error> {
+    let Upload { service, query, .. } = upload;
     let form_error = |error| body::form_error(error, service.settings.client_timeout);
     let mut files = Vec::new();
     while let Some(mut field) = form.try_next().await.map_err(form_error)? {
@@ -113,7 +114,9 @@ async fn receive_files(
             meter.take(chunk)
         });
         let destination = service.blobs.target(None, None, options)?;
-        let plan = service.encryption.plan_blob(None, template.is_public)?;
+        let plan = service
+            .encryption
+            .plan_blob(None, template.is_public, query.encrypt)?;
         let kept = service
             .blobs
             .receive(ticket, destination, plan, Shape::DigestedFile, chunks)

@@ -1,4 +1,4 @@
-//! Simulates the purges of the HTTP cache, with the rules of [`gossip_cdn_protocol::model::purge`].
+//! Simulates the purges of the HTTP cache, with the rules of [`gossip_cdn_protocol::model::owner::purge`].
 //!
 //! Four nodes cache three URLs. Messages take any time, overtake each other and get lost. Nodes
 //! disagree about homes, miss more purges than a list holds, and lose their disks. The origin
@@ -10,7 +10,9 @@
 use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::NodeId;
-use gossip_cdn_protocol::model::purge::{PurgeMessage, PurgeNumber, PurgeTarget, Purges, WINDOW};
+use gossip_cdn_protocol::model::owner::purge::{
+    PurgeMessage, PurgeNumber, PurgeTarget, Purges, WINDOW,
+};
 use gossip_cdn_protocol::planted::{self, Bug};
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
