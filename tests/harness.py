@@ -238,6 +238,13 @@ class Node:
         expect(ended.returncode == 0, f"{words} at {self} exited with {ended.returncode}: {ended.stdout}{ended.stderr}")
         return ended.stdout
 
+    def encrypt_if_asked(self):
+        """Makes encryption the default of the network, if the variable `ENCRYPTION` is set."""
+        if os.environ.get("ENCRYPTION"):
+            file = self.data.with_name(f"{self.data.name}.toml")
+            file.write_text("encryption = true\n")
+            wait_until("encryption is the default", lambda: self.command("apply", file).returncode == 0, pause=0.2)
+
     def settings_for(self, *newcomers):
         """The environment variables with which these nodes join this one, as `gossip-cdn secret` prints them."""
         return dict(line.split("=", 1) for line in self.output("secret", *(node.authority for node in newcomers)).splitlines())

@@ -84,6 +84,7 @@ class Run:
                 [nodes.binary, "restore", "--in-place", "--data", data],
                 check=True,
                 capture_output=True,
+                env=nodes.members[2].environment,
             )
         if number := {2100: 1, 4000: 2, 6500: 2}.get(step):
             self.oldest[number].update(self.versions)

@@ -71,7 +71,7 @@ def send_away(cluster, hosts, records):
     restored = Member(4, hosts[1], away.binary, cluster.folder)
     restored.environment |= away.environment
     shutil.copytree(away.data, restored.data)
-    subprocess.run([away.binary, "restore", "--in-place", "--data", restored.data], check=True)
+    subprocess.run([away.binary, "restore", "--in-place", "--data", restored.data], check=True, env=away.environment)
     return [away, restored]
 
 

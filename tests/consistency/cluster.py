@@ -149,6 +149,7 @@ class Cluster:
         for node in self.nodes:
             node.start()
         wait_until("all nodes vote", self.is_whole)
+        first.encrypt_if_asked()
         wait_until("the bucket is created", lambda: first.client().s3("PUT").status == 200)
         wait_until("all nodes know the bucket", lambda: all(node.client().s3("HEAD").status == 200 for node in others))
         return self

@@ -78,7 +78,7 @@ def form_network(filled, nodes):
     first.environment |= settings
     first.start()
     for node in others:
-        subprocess.run([node.binary, "restore", "--in-place", "--data", node.data], check=True, capture_output=True)
+        subprocess.run([node.binary, "restore", "--in-place", "--data", node.data], check=True, capture_output=True, env=node.environment)
         node.environment |= settings
         node.start()
     wait_until("all nodes vote", lambda: all(len((node.status()["epoch"] or {}).get("voters", [])) == 3 for node in nodes))

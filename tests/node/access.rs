@@ -3,6 +3,7 @@
 mod admin_key;
 mod bucket_rights;
 pub(crate) mod closed;
+mod encryption;
 pub(crate) mod keys;
 pub(crate) mod locking;
 mod logins;

@@ -77,11 +77,14 @@ class Node(harness.Node):
 
     binary = os.environ["TARGET"] + "/debug/gossip-cdn"
 
-    def __init__(self, *flags, log=None, has_root_key=True, listen="127.0.0.1:0"):
+    def __init__(self, *flags, log=None, has_root_key=True, listen="127.0.0.1:0", data=None, variables=()):
         quiet = [] if log else ["--log", "error"]
-        super().__init__(self.binary, FOLDER / uuid.uuid4().hex, "--no-bootstrap", *flags, *quiet, listen=listen, log=log)
+        super().__init__(self.binary, data or FOLDER / uuid.uuid4().hex, "--no-bootstrap", *flags, *quiet, listen=listen, log=log)
         self.environment = {name: value for name, value in os.environ.items() if has_root_key or "AWS_" not in name}
+        self.environment |= {"RUNTIME_DIRECTORY": self.runtime_folder, **dict(variables)}
         self.start()
+        if has_root_key and "--join" not in flags and not data and not variables:
+            self.encrypt_if_asked()
         self.s3 = client(self.url)
 
     def issue(self, *may, **more):

@@ -1,4 +1,4 @@
-"""DuckDB, pyarrow and Django with their usual settings, at nodes whose disks are declared encrypted."""
+"""DuckDB, pyarrow and Django with their usual settings."""
 
 from pathlib import Path
 
@@ -12,8 +12,6 @@ from storages.backends.s3 import S3Storage
 
 
 class Libraries(WithBucket):
-    flags = ("--encrypted-disks",)
-
     def test_duckdb_globs_a_public_bucket_without_a_key(self):
         self.a.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
         for number in range(3):

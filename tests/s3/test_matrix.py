@@ -114,7 +114,7 @@ OPERATIONS = {
     **setting("BucketPolicy", "NoSuchBucketPolicy", "policy", "MalformedPolicy"),
     **setting("BucketCors", "NoSuchCORSConfiguration", "cors", "InvalidRequest"),
     **setting("BucketTagging", "NoSuchTagSet", "tags", "ok"),
-    **setting("BucketEncryption", "ServerSideEncryptionConfigurationNotFoundError", "encryption", "NotImplemented"),
+    **setting("BucketEncryption", "ServerSideEncryptionConfigurationNotFoundError", "encryption", "ok"),
     **setting("BucketLifecycleConfiguration", "NoSuchLifecycleConfiguration", "lifecycle", "InvalidRequest"),
     **setting("PublicAccessBlock", "NoSuchPublicAccessBlockConfiguration", "block", "ok"),
 }

@@ -150,7 +150,7 @@ def is_refusal(answer):
 class Walk(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
-        cls.node = Node("--encrypted-disks")
+        cls.node = Node()
         cls.addClassCleanup(cls.node.kill)
 
     def setUp(self):

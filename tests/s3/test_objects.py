@@ -126,7 +126,7 @@ class Objects(WithBucket):
             ("BadDigest", {"ChecksumCRC32": "AAAAAA=="}),
             ("InvalidArgument", {"Key": "x/../y"}),
             ("MetadataTooLarge", {"Metadata": {"a": "x" * 9000}}),
-            ("NotImplemented", {"ServerSideEncryption": "AES256"}),
+            ("NotImplemented", {"ServerSideEncryption": "aws:kms"}),
         ]:
             self.refused(code, self.a.s3.put_object, **{**self.at, **more}, Body=b"x")
         self.assertIn(b"BadDigest", send("PUT", self.url, b"x", signed("PUT", self.url, {"x-amz-content-sha256": "0" * 64})).data)

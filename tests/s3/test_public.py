@@ -117,15 +117,9 @@ class Wishes(WithBucket):
         self.refused("InvalidStorageClass", self.a.s3.put_object, **self.at, StorageClass="GLACIER")
         self.refused("InvalidArgument", self.a.s3.put_object, **self.at, ACL="unheard-of")
         self.refused("InvalidRequest", self.a.s3.put_object, **self.at, ObjectLockLegalHoldStatus="ON")
-        for wish in {"WebsiteRedirectLocation": "/"}, {"GrantRead": "id=1"}, {"ServerSideEncryption": "AES256"}:
+        for wish in {"WebsiteRedirectLocation": "/"}, {"GrantRead": "id=1"}, {"ServerSideEncryption": "aws:kms"}:
             self.refused("NotImplemented", self.a.s3.put_object, **self.at, **wish)
         self.assertEqual(self.keys(), [])
-
-    def test_encryption_is_confirmed_if_the_disks_are_declared_encrypted(self):
-        s3 = Node("--encrypted-disks").s3
-        s3.create_bucket(Bucket=self.bucket)
-        self.assertEqual(s3.put_object(**self.at, ServerSideEncryption="AES256")["ServerSideEncryption"], "AES256")
-        self.refused("NotImplemented", s3.put_object, **self.at, ServerSideEncryption="aws:kms")
 
     def test_errors_have_the_elements_that_clients_read(self):
         self.a.s3.put_object(**self.at)

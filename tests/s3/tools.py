@@ -1,4 +1,4 @@
-"""Runs mc, OpenTofu, pyarrow and Uppy through HAProxy, at three nodes that declare their disks encrypted.
+"""Runs mc, OpenTofu, pyarrow and Uppy through HAProxy, at three nodes.
 
 Needs a debug build, and `haproxy`, `chromium`, `npm`, `mc` and `tofu` on PATH (conda-forge's `minio-client` and
 `opentofu`): `tests/s3/run tools.py -v`.
@@ -42,8 +42,8 @@ fetch("/uploaded/" + (await uppy.upload()).successful.length);
 
 def setUpModule():
     global URL
-    nodes = [Node("--encrypted-disks")]
-    nodes += [Node("--encrypted-disks", "--join", nodes[0].ask("POST", "/-/invitations")["invitation"]) for _ in range(2)]
+    nodes = [Node()]
+    nodes += [Node("--join", nodes[0].ask("POST", "/-/invitations")["invitation"]) for _ in range(2)]
     wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
     address = "%s:%s" % free_address()
     (FOLDER / "haproxy").write_text(f"{HAPROXY} bind {address}\n" + "".join(f" server {n} {node.authority}\n" for n, node in enumerate(nodes)))
@@ -71,6 +71,8 @@ class Tools(unittest.TestCase):
             ("anonymous set download @/open", "anonymous get @/open", "download"),
             ("tag set @/open/a color=red", "tag list @/open/a", "red"),
             ("tag set @ team=web", "tag list @", "web"),
+            ("encrypt set sse-s3 @", "encrypt info @", "sse-s3"),
+            ("cp @/open/a @/secret", "stat @/secret", "SSE-S3"),
             ("version enable @", "version info @", "enabled"),
             ("ilm rule add --expire-days 7 --noncurrent-expire-days 3 @", "ilm rule export @", '"NoncurrentDays":3'),
             ("rm @/open/a", "ls --versions @/open/", "DEL"),

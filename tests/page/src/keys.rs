@@ -219,6 +219,9 @@ fn shares_and_publishes_a_folder(browser: &Browser, node: &Node) {
     );
 
     browser.go(&folder);
+    browser.press_in_menu("Encrypt new files");
+    browser.press("Encrypt them");
+    browser.says("main", "encrypts new files");
     browser.press_in_menu("Make the bucket public");
     browser.press("Make it public");
     browser.says(".chip", "anybody can read");

@@ -399,7 +399,7 @@ impl Actor {
     pub(crate) fn expect_right(&self, right: &Register<bool>, reply: &Reply, refusal: u16) {
         if reply.is_success() {
             self.expect(right, reply, Freshness::Access, |is_given| *is_given);
-        } else if reply.status() == refusal {
+        } else if reply.status() == refusal && !self.swarm.has_new_secret.get() {
             self.expect(right, reply, Freshness::Local, |is_given| !is_given);
         }
     }

@@ -3,6 +3,7 @@
 pub(crate) mod blobs;
 pub(crate) mod cache;
 pub(crate) mod copies;
+pub(crate) mod encryption;
 pub(crate) mod events;
 pub(crate) mod eventual;
 pub(crate) mod keys;

@@ -64,6 +64,13 @@ pub(crate) struct Window {
     pub(crate) may_lose: usize,
 }
 
+impl Window {
+    /// Lets the clients go on, while faults still wait.
+    pub(crate) fn resume_clients(&self) {
+        self.swarm.schedule.lock().are_clients_paused = false;
+    }
+}
+
 impl Drop for Window {
     fn drop(&mut self) {
         if !std::thread::panicking() {
@@ -161,7 +168,17 @@ impl Actor {
                 extra += REPAIR_AFTER_SCRUB;
             }
         }
-        self.insist_longer(extra, "the network", |actor| actor.assess(Clients::Paused));
+        let assess = |actor: &mut Self| actor.assess(Clients::Paused);
+        match self.retry(PATIENCE + extra, assess) {
+            Ok(_) => return,
+            // A fault may have hit the last copy of a deleted file, which nothing can repair.
+            Err(reason) if reason.contains("has damage") => {
+                let node = self.node();
+                self.command(&node, "trash empty --all --yes");
+            }
+            Err(_) => {}
+        }
+        self.insist_longer(extra, "the network", assess);
     }
 
     /// Lets a node find the damage that no read has found.

@@ -275,7 +275,7 @@ impl Actor {
     }
 
     /// Starts the process of a node, and like systemd repeats that if it exits.
-    fn launch(&mut self, node: &Node, flags: &str, variables: &[(&str, &str)]) {
+    pub(crate) fn launch(&mut self, node: &Node, flags: &str, variables: &[(&str, &str)]) {
         let data = node.data().display().to_string();
         let address = &node.address;
         // With a fixed space, a disk that fills up for a moment moves no copies.

@@ -7,5 +7,6 @@ pub(crate) mod codes;
 pub(crate) mod disks;
 pub(crate) mod drains;
 pub(crate) mod guests;
+pub(crate) mod new_secret;
 pub(crate) mod recovery;
 pub(crate) mod replacement;

@@ -34,6 +34,12 @@ pub(crate) struct Swarm {
     pub(crate) today: Exclusive<u32>,
     /// How often the message history has begun again.
     pub(crate) message_era: Exclusive<u32>,
+    /// Whether any file may be encrypted, and so unreadable at a guest's node.
+    pub(crate) has_encryption: Exclusive<bool>,
+    /// Whether the network secret is being replaced now. Nobody changes access keys meanwhile.
+    pub(crate) is_replacing_secret: Exclusive<bool>,
+    /// Whether it was ever replaced, which ends all access keys and shared links.
+    pub(crate) has_new_secret: Exclusive<bool>,
     /// It outlasts the world, which a panic in a node ends.
     pub(crate) history: Arc<Exclusive<History>>,
     began: Instant,
@@ -54,6 +60,9 @@ impl Swarm {
             faults: Exclusive::default(),
             today: Exclusive::default(),
             message_era: Exclusive::default(),
+            has_encryption: Exclusive::default(),
+            is_replacing_secret: Exclusive::default(),
+            has_new_secret: Exclusive::default(),
             history,
             began: Instant::now(),
             random: Exclusive::new(ChaCha8Rng::seed_from_u64(plan.seed.rotate_left(32) ^ 1)),

@@ -31,6 +31,9 @@ impl Feature for Keys {
     }
 
     fn step(&self, actor: &mut Actor) {
+        if actor.swarm.is_replacing_secret.get() {
+            return;
+        }
         let node = actor.node();
         let Some(key) = actor.pick(&self.0.get()) else {
             return self.issue(actor, &node);

@@ -37,6 +37,9 @@ impl Feature for Links {
     }
 
     fn step(&self, actor: &mut Actor) {
+        if actor.swarm.is_replacing_secret.get() {
+            return;
+        }
         let node = actor.node();
         let Some(link) = actor.pick(&self.0.get()) else {
             return self.share(actor, &node);

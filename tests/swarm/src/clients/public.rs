@@ -87,6 +87,8 @@ fn read_everywhere(actor: &Actor, bucket: &Bucket, object: &Object) {
         if reply.is_success() {
             actor.expect(&bucket.is_public, &reply, Freshness::Access, |is| *is);
             actor.judge_download(object, &reply, Freshness::Local);
+        } else if node.is_guest && actor.swarm.has_encryption.get() {
+            // A guest cannot serve an encrypted file.
         } else if !reply.is_failure() && !object.is_private {
             // A stranger cannot distinguish a missing object from a private one.
             let possible = actor.possible(&bucket.is_public, reply.span, Freshness::Local);

@@ -438,7 +438,9 @@ fn a_journal_is_truncated() {
     let journal = File::options().write(true).open(data.join("journal"));
     journal.unwrap().set_len(4096).unwrap();
     let words = ["node", "--log", "off", "--data"];
-    let error = refusal(node_command().args(words).arg(&data));
+    let mut command = node_command();
+    command.env("GOSSIP_CDN_SECRET", &peers.secret);
+    let error = refusal(command.args(words).arg(&data));
     assert!(
         error.contains("journal is truncated") && error.contains("--peers"),
         "{error}"

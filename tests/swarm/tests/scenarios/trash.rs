@@ -235,6 +235,51 @@ fn a_file_that_was_moved_to_a_private_place_becomes_public_again_only_if_asked()
 }
 
 #[test]
+fn a_private_copy_counts_even_if_it_is_encrypted_or_in_the_trash() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    node.ask_with(
+        ROOT,
+        "PUT",
+        "/shown",
+        &[S3, ("x-amz-acl", "public-read")],
+        Some(b""),
+    );
+    for bucket in ["plain", "encrypted"] {
+        node.as_admin("PUT", &format!("/-/buckets/{bucket}"));
+    }
+    node.as_admin("PATCH", "/-/buckets/encrypted?encryption=true");
+    let moves = [
+        ("a", "/plain/a", true),
+        ("b", "/encrypted/b", false),
+        ("c", "/encrypted/c", true),
+    ];
+    // All files have the same size, but nothing has copied this one.
+    node.write("/shown/d", b"d");
+    node.as_admin("DELETE", "/shown/d");
+    for (key, copy, is_copy_deleted) in moves {
+        let original = format!("/shown/{key}");
+        node.write(&original, key.as_bytes());
+        let source = ("x-amz-copy-source", original.as_str());
+        let copied = node.ask_with(ROOT, "PUT", copy, &[S3, source], Some(b""));
+        assert_eq!(copied.status, 200);
+        node.as_admin("DELETE", &original);
+        if is_copy_deleted {
+            node.as_admin("DELETE", copy);
+        }
+    }
+    assert_eq!(
+        restore(&node, &json!({ "path": "shown", "since": "1h" })),
+        [
+            "would-be-public",
+            "would-be-public",
+            "would-be-public",
+            "restored"
+        ]
+    );
+}
+
+#[test]
 fn only_the_admin_right_without_a_bucket_gets_anything_from_the_trash() {
     let _world = virtual_time();
     let node = Node::locked();
