@@ -364,6 +364,8 @@ fn a_stolen_root_key_changes_neither_the_members_nor_a_locked_object() {
     let admin_key = gossip_cdn_cluster::runtime_folder(&node.data).join("admin-key");
     let hidden = node.data.with_file_name("hidden");
     fs::rename(&admin_key, &hidden).unwrap();
+    // The node would write a missing file again.
+    fs::create_dir(&admin_key).unwrap();
     let intruder = |words: &str| {
         let mut command = node_command();
         command
@@ -401,6 +403,7 @@ fn a_stolen_root_key_changes_neither_the_members_nor_a_locked_object() {
     let listed = String::from_utf8(attempt("key ls --json").stdout).unwrap();
     let secret = issued.split(':').nth(1).unwrap();
     assert!(listed.contains(key_id(&issued)) && !listed.contains(secret));
+    fs::remove_dir(&admin_key).unwrap();
     fs::rename(hidden, admin_key).unwrap();
 
     let path = format!("/{BUCKET}/locked?versionId={version}");
