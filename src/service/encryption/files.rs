@@ -57,7 +57,8 @@ impl Encryption {
         Ok(result.inspect_err(|error| self.note(error))?)
     }
 
-    /// Like [`Self::decrypt`], but returns the stored form if that fails.
+    /// Returns a payload of the record `blob` in plain form, or as it is stored if this node cannot
+    /// read the file.
     pub fn try_decrypt(&self, blob: BlobId, payload: &Payload) -> Payload {
         self.decrypt(blob, payload)
             .unwrap_or_else(|_| payload.clone())
