@@ -130,12 +130,14 @@ class MarkedUploads:
         sent = self.s3.upload_part(**upload, PartNumber=number, Body=body, ChecksumAlgorithm="SHA256")
         return {"PartNumber": number, "ETag": sent["ETag"], "ChecksumSHA256": sent["ChecksumSHA256"]}
 
-    def by_s3(self):
+    def by_s3(self, guest):
         s3, at = self.s3, {"Bucket": self.bucket}
         self.thumbnail = b"\xff\xd8\xff" + self.mark("thumbnail")
         metadata = {"note": self.mark("metadata").decode(), "gossip-cdn-thumbnail": base64.b64encode(self.thumbnail).decode()}
         self.small = {"Metadata": metadata, "ContentDisposition": self.mark("header").decode()}
         first = s3.put_object(**at, Key="small", Body=self.body("replaced"), IfNoneMatch="*")
+        # No node fetches the bytes of a file that has already been replaced.
+        await_copies(self.node, guest)
         s3.put_object(**at, Key="small", Body=self.body("small"), IfMatch=first["ETag"], **self.small)
         s3.put_object(**at, Key="file", Body=self.body("file", os.urandom(200_000)))
         s3.put_object(**at, Key="text", Body=self.body("text", text_of(600_000)))
@@ -177,7 +179,7 @@ class Disks(unittest.TestCase):
             node.s3.create_bucket(Bucket=uploads.bucket)
             node.output("bucket", "set", uploads.bucket, "--encryption", str(uploads is encrypted).lower())
             receiver.subscribe(node.s3, uploads.bucket)
-            uploads.by_s3()
+            uploads.by_s3(guest)
             uploads.by_other_routes(source)
         await_copies(node, guest)
         wait_until("the remote tier has everything", lambda: node.ask("GET", "/-/placement")["object_store"]["unsent_bytes"] == 0)
