@@ -125,8 +125,8 @@ impl Service {
     /// an invitation and so lacks the network secret.
     pub(crate) fn owner_key(&self) -> Result<OwnerKey, Error> {
         self.require_locked()?;
-        let why =
-            "This node was invited, and does not have the network secret. Use a node that has it.";
+        let why = "This node does not have the network secret, because it was invited, or \
+                   restored without its keys. Use a node that has it.";
         let credentials = self.store.identity().node_credentials;
         let key = credentials.and_then(|credentials| credentials.owner_key());
         key.ok_or_else(|| Error::Conflict("no-owner-key", why.to_owned()))
