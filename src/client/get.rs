@@ -133,8 +133,14 @@ pub async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, Er
     let mut first_error = None;
     for node in nodes {
         let listing = node.json::<VersionList>(&path).await;
+        let is_listed = listing.is_ok();
         match listing.and_then(|listing| WantedBlob::from_listing(blob, listing)) {
             Ok(wanted) => return Ok(wanted),
+            // A node that lacks the key of a file lists no digest. A download says why.
+            Err(error @ Error::Failed(_)) if is_listed => {
+                let download = node.read(&format!("/blobs/{}", blob.id)).send();
+                first_error = first_error.or(node.success(download).await.err().or(Some(error)));
+            }
             Err(error) => first_error = first_error.or(Some(error)),
         }
     }
