@@ -56,6 +56,11 @@ def block_size(length):
     return length if length <= 1 << 20 else length - (length - 1) // (16384 + 64) * 64
 
 
+def stored_size(length):
+    """The size of the block that has that many random bytes. Encryption adds a tag of 16 bytes to each 16,368."""
+    return length + 16 * -(-length // 16_368) if os.environ.get("ENCRYPTION") else length
+
+
 def block_in(file):
     """The bytes of the block in that file, without its Merkle tree."""
     content = file.read_bytes()

@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import json
 import random
 import threading
 from collections import defaultdict
@@ -24,20 +23,19 @@ def content_of(path):
 
 
 def put(node, path):
-    """Returns the hash of the file, or `None` if the node has not acknowledged it."""
+    """Returns whether the node has acknowledged the file."""
     with contextlib.closing(node.client()) as client:
         headers = {"authorization": f"Bearer {node.bearer}", "accept": "application/json"}
         answer = client.send("PUT", path, content_of(path), headers)
-    return json.loads(answer.body)["blake3"] if answer.status in (200, 201) else None
+    return answer.status in (200, 201)
 
 
 def fill(cluster, sizes, bucket=BUCKET):
-    """Returns the paths of the files, with their hashes."""
+    """Returns the paths of the files."""
     paths = [f"/{bucket}/{number}-{size}" for number, size in enumerate(sizes)]
-    files = {path: put(node, path) for path, node in zip(paths, itertools.cycle(cluster.nodes))}
-    expect(all(files.values()), "an upload has failed")
+    expect(all(map(put, itertools.cycle(cluster.nodes), paths)), "an upload has failed")
     cluster.await_repair()
-    return files
+    return paths
 
 
 def is_read(node, path, query=""):
@@ -99,18 +97,23 @@ class Disturbance:
     """Writes files and kills nodes. Checks that a file that has once survived any two losses always does."""
 
     def __init__(self, cluster, files):
-        self.cluster, self.files, self.settled, self.kills, self.checks = cluster, files, set(files.values()), 0, 0
+        self.cluster, self.files, self.kills, self.checks = cluster, files, 0, 0
+        # The name of an encrypted block is not the hash of its file, so the names come from the disks.
+        self.settled = set(pieces_by_block(cluster.nodes))
+        self.acknowledged = list(self.settled)
         self.fullest, self.has_ended = 0, threading.Event()
 
     def write(self):
         while not self.has_ended.wait(1):
             path = f"/{BUCKET}/new{random.getrandbits(64)}-{300 * KIB}"
-            if block := put(random.choice(self.cluster.nodes), path):
-                self.files[path] = block
+            before = set(pieces_by_block(self.cluster.nodes))
+            if put(random.choice(self.cluster.nodes), path):
+                self.files.append(path)
+                self.acknowledged += set(pieces_by_block(self.cluster.nodes)) - before
 
     def check(self):
         while not self.has_ended.wait(0.2):
-            acknowledged, blocks = list(self.files.values()), pieces_by_block(self.cluster.nodes)
+            acknowledged, blocks = list(self.acknowledged), pieces_by_block(self.cluster.nodes)
             pairs = list(itertools.combinations(self.cluster.nodes, 2))
             safe = {block for block in acknowledged if all(survives(blocks[block], pair) for pair in pairs)}
             expect(self.settled <= safe, f"{self.settled - safe} would not survive two losses")

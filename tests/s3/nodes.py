@@ -76,14 +76,16 @@ class Node(harness.Node):
     """A running node with an S3 client. It finds its root key in the AWS variables, as in a user's shell."""
 
     binary = os.environ["TARGET"] + "/debug/gossip-cdn"
+    started = []
 
-    def __init__(self, *flags, log=None, has_root_key=True, listen="127.0.0.1:0", data=None, variables=()):
+    def __init__(self, *flags, log=None, has_root_key=True, listen="127.0.0.1:0", data=None, variables=(), may_encrypt=True):
         quiet = [] if log else ["--log", "error"]
         super().__init__(self.binary, data or FOLDER / uuid.uuid4().hex, "--no-bootstrap", *flags, *quiet, listen=listen, log=log)
         self.environment = {name: value for name, value in os.environ.items() if has_root_key or "AWS_" not in name}
         self.environment |= {"RUNTIME_DIRECTORY": self.runtime_folder, **dict(variables)}
         self.start()
-        if has_root_key and "--join" not in flags and not data and not variables:
+        self.started.append(self)
+        if may_encrypt and has_root_key and "--join" not in flags and not data and not variables:
             self.encrypt_if_asked()
         self.s3 = client(self.url)
 
@@ -104,6 +106,14 @@ def network(*flags):
     for node in nodes:
         harness.wait_until("the nodes know each other", lambda: [member["state"] for member in node.ask("GET", "/-/members")["members"]] == ["alive"] * 3)
     return nodes
+
+
+class WithOwnNodes(unittest.TestCase):
+    """Kills the nodes of each test at its end, because even idle ones slow down the later tests. Do not use `network`."""
+
+    def setUp(self):
+        earlier = len(Node.started)
+        self.addCleanup(lambda: [node.kill() for node in Node.started[earlier:]])
 
 
 class WithBucket(unittest.TestCase):

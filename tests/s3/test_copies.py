@@ -5,7 +5,7 @@ import subprocess
 import zlib
 from base64 import b64encode
 
-from harness import wait_until
+from harness import stored_size, wait_until
 from nodes import FOLDER, MIB, Node, WithBucket, client
 
 LARGE = os.urandom(11 * MIB)
@@ -77,7 +77,8 @@ class Copies(WithBucket):
         (FOLDER / self.bucket).write_bytes(content := os.urandom(20 * MIB))
         aws = lambda node, *paths: subprocess.run(["aws2", "--endpoint-url", node.url, "s3", "cp", "--quiet", *paths], check=True)
         aws(first, FOLDER / self.bucket, f"s3://{self.bucket}/file")
-        wait_until("both replicas have all", lambda: all(node.status()["block_bytes"] == 31 * MIB for node in (first, second)))
+        stored = sum(stored_size(part * MIB) for part in (6, 5, 8, 8, 4))
+        wait_until("both replicas have all", lambda: all(node.status()["block_bytes"] == stored for node in (first, second)))
         counts = lambda: [(moved(node), node.status()["blocks"]) for node in nodes]
         before = counts()
         for number, node in enumerate(nodes):

@@ -4,12 +4,13 @@ import http.client
 import io
 import itertools
 import os
+import subprocess
 import unittest
 import uuid
 import zipfile
 
 from botocore.exceptions import BotoCoreError, ClientError
-from harness import Failure, block_size, wait_until
+from harness import Failure, block_size, stored_size, wait_until
 from nodes import FOLDER, KEY, MIB, SECRET, Node, network, send
 
 # The place of the flipped bit. An answer has begun by the time that the node reads it.
@@ -64,17 +65,14 @@ def copy_in_parts(node, at):
 
 
 def backup(node, at):
-    size, folder = node.s3.head_object(**at)["ContentLength"], FOLDER / uuid.uuid4().hex
+    folder, file = FOLDER / uuid.uuid4().hex, FOLDER / uuid.uuid4().hex
     node.output("backup", folder, **node.environment)
-    return b"".join(file.read_bytes() for file in files_of_size(folder, size))
+    subprocess.run([node.binary, "backup", "get", folder, "{Bucket}/{Key}".format(**at), "-o", file], check=True, capture_output=True)
+    return file.read_bytes()
 
 
 def block_files(node, size):
-    return [file for file in node.data.glob("blocks/*/*") if block_size(file.stat().st_size) == size]
-
-
-def files_of_size(folder, size):
-    return [file for file in folder.rglob("*") if file.is_file() and file.stat().st_size == size]
+    return [file for file in node.data.glob("blocks/*/*") if block_size(file.stat().st_size) == stored_size(size)]
 
 
 # Transfers to peers and to the remote tier are tested in the store.
@@ -91,7 +89,7 @@ class Damage(unittest.TestCase):
         if was_read:
             self.assertTrue(s3_get(nodes[0], at) == body)
         with open(block_files(nodes[0], len(body))[0], "r+b") as file:
-            os.pwrite(file.fileno(), bytes([body[ROTTEN] ^ 1]), ROTTEN)
+            os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, ROTTEN)[0] ^ 1]), ROTTEN)
         return at, body
 
     def test_every_way_gives_the_right_bytes_and_the_copy_is_repaired(self):

@@ -11,7 +11,6 @@ import signal
 import subprocess
 import threading
 import time
-import unittest
 import uuid
 import zlib
 
@@ -19,7 +18,7 @@ from blake3 import blake3
 from botocore.exceptions import BotoCoreError, ClientError
 from decrypt import DataKey, WrongSecret
 from harness import Failure, wait_until
-from nodes import FOLDER, KEY, MIB, SECRET, Node, WithBucket, post, send, signed
+from nodes import FOLDER, KEY, MIB, SECRET, Node, WithBucket, WithOwnNodes, post, send, signed
 from receiver import Receiver
 
 SSE = {"ServerSideEncryption": "AES256"}
@@ -166,9 +165,9 @@ class MarkedUploads:
         self.node.output("import", source.url, "--bucket", self.bucket, "--merge", self.bucket, "--yes", **REMOTE)
 
 
-class Disks(unittest.TestCase):
+class Disks(WithOwnNodes):
     def test_no_disk_has_a_mark_or_a_digest_of_an_encrypted_file_although_it_has_those_of_a_plain_one(self):
-        tier, source = Node("--s3-bucket", "tier"), Node()
+        tier, source = Node("--s3-bucket", "tier", may_encrypt=False), Node(may_encrypt=False)
         remote = {"AWS_ENDPOINT_URL": tier.url, "AWS_ALLOW_HTTP": "true"}
         root = {"GOSSIP_CDN_ROOT_KEY": KEY, "GOSSIP_CDN_ROOT_SECRET": SECRET}
         node = founder(new_secret(), "--copies", "all", "--remote-tier", "s3://tier/one", **remote, **root)
@@ -402,7 +401,7 @@ class Files(WithBucket):
         self.assertEqual(node.ask("GET", f"/-/buckets/{self.bucket}")["bucket"]["encryption"], False)
 
 
-class Keys(unittest.TestCase):
+class Keys(WithOwnNodes):
     def backup_of(self, node):
         folder = FOLDER / uuid.uuid4().hex
         node.output("backup", folder)

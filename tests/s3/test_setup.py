@@ -80,6 +80,7 @@ class SetupFiles(unittest.TestCase):
         self.assertRegex(self.node.output("export"), "(?s)enabled.*GOVERNANCE.*buckets.shop")
 
     def test_a_wrong_entry_is_named_and_nothing_changes(self):
+        before = self.node.output("export")
         for entry, why in [
             ('[keys.other]\nmay = ["read"]', "key other: A new key needs a secret"),
             ('[keys.other]\nmay = ["read"]\nsecret = "in the file"', "must not be in the file"),
@@ -89,7 +90,7 @@ class SetupFiles(unittest.TestCase):
             ('[sites.other]\ndomains = ["shop.example.org"]', "used twice"),
         ]:
             self.assertIn(why, self.node.command("apply", file_with(SETUP + entry), **SECRETS).stderr)
-        self.assertEqual(self.node.output("export"), "")
+        self.assertEqual(self.node.output("export"), before)
 
     def test_a_node_applies_a_file_once_and_before_it_is_ready(self):
         def restart(**secrets):
