@@ -31,7 +31,11 @@ addEventListener('storage', () => { if (key !== storedKey()) { key = storedKey()
 
 /** Trades a key for that of a session, and uses that from now on. Resolves to the answer of `/-/whoami`. */
 export async function signIn(given, remember) {
-  const { id, secret } = await (await send(`/-/sessions?seconds=${remember ? 7 * DAY : DAY}`, { method: 'POST' }, given)).json();
+  return useSession(await send(`/-/sessions?seconds=${remember ? 7 * DAY : DAY}`, { method: 'POST' }, given), remember);
+}
+
+export async function useSession(response, remember) {
+  const { id, secret } = await response.json();
   const session = `${id}:${secret}`;
   const caller = await (await send('/-/whoami', {}, session)).json();
   (remember ? localStorage : sessionStorage).setItem(STORED, session);
@@ -82,7 +86,7 @@ function refusal(status, text, sent) {
 export const basic = (login) => `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(login)))}`;
 const headers = (more, sent) => (sent ? { ...more, authorization: basic(sent) } : { ...more });
 
-async function send(path, options, sent) {
+export async function send(path, options, sent) {
   let answer;
   try {
     answer = await fetch(path, { ...options, headers: headers(options.headers, sent), cache: 'no-store' });

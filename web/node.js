@@ -103,6 +103,7 @@ function start(reason) {
   show(navigation);
   hideHealth();
   document.title = 'Gossip CDN';
+  if (/[?&]state=/.test(location.search)) { import('./manage/provider.js').then((it) => it.finishSignIn(place, enter)); return; }
   if (!hasKey()) { signInView(place, reason, enter); return; }
   const waiting = h('p', { className: 'soft' }, general.loading);
   show(place, waiting);

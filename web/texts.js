@@ -25,6 +25,7 @@ export const general = {
 
 export const signing = {
   signIn: 'Sign in', signOut: 'Sign out',
+  signInWith: (name) => `Sign in with ${name}`,
   lead: 'This node is private. Enter your access key, or paste ID:SECRET into either field.',
   id: 'Key id', secret: 'Secret', remember: 'Stay signed in on this browser for a week',
   expired: 'Your session has expired. Sign in again.',

@@ -1,5 +1,7 @@
 //! The `key` command: issues, lists and revokes access keys.
 
+mod identities;
+
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::scope::KeyScope;
@@ -9,6 +11,7 @@ use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
 
+use self::identities::{EntryCommand, ExplainArgs, PolicyCommand, Section};
 use super::client::collect;
 use super::credentials::login;
 use super::credentials::login::read_key;
@@ -55,6 +58,21 @@ enum KeyCommand {
         #[command(flatten)]
         connection: Connection,
     },
+    /// Say whether a key or a role may do something, and which statement decides that
+    #[command(after_help = "Example: gossip-cdn key explain shop s3:GetObject shop/a.jpg")]
+    Explain(ExplainArgs),
+    /// Set, list and remove the policies that keys and roles can name
+    #[command(
+        subcommand,
+        after_help = "Example: gossip-cdn key policy set homes homes.json"
+    )]
+    Policy(PolicyCommand),
+    /// List and remove roles; a setup file adds them
+    #[command(subcommand)]
+    Role(EntryCommand),
+    /// List and remove identity providers; a setup file adds them
+    #[command(subcommand)]
+    Provider(EntryCommand),
 }
 
 #[derive(Debug, Args)]
@@ -73,6 +91,10 @@ struct CreateArgs {
     /// [default: read,write,delete]
     #[arg(long, value_name = "RIGHTS[:BUCKET[/PREFIX]]")]
     may: Vec<String>,
+    /// Give the key a policy from `gossip-cdn key policy set`. It then has no default rights; can
+    /// be repeated
+    #[arg(long = "policy", value_name = "NAME")]
+    policies: Vec<String>,
     /// Read the id and the secret from the terminal or standard input, instead of generating them
     #[arg(long)]
     given: bool,
@@ -91,6 +113,12 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
         KeyCommand::Create(arguments) => create(screen, arguments).await,
         KeyCommand::Login(arguments) => login::login(screen, arguments).await,
         KeyCommand::Logout(arguments) => login::logout(screen, arguments),
+        KeyCommand::Explain(arguments) => identities::explain(screen, arguments).await,
+        KeyCommand::Policy(command) => identities::policy(screen, command).await,
+        KeyCommand::Role(command) => identities::entries(screen, Section::Roles, command).await,
+        KeyCommand::Provider(command) => {
+            identities::entries(screen, Section::Providers, command).await
+        }
         KeyCommand::Ls { connection } => {
             let client = connection.admin().await?;
             let response: Verbatim<AccessKeysResponse> = client.json("/-/keys").await?;
@@ -112,6 +140,7 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
         mut buckets,
         previews,
         may,
+        policies,
         given,
         span,
         bytes,
@@ -120,13 +149,24 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     for site in &previews {
         buckets.push(format!("{site}/{}", Series::Previews.prefix()));
     }
-    let permissions = combine_permissions(may, &buckets);
-    KeyScope::parse(&permissions).map_err(|error| CommandError::Usage(error.to_string()))?;
+    let has_only_policies = !policies.is_empty() && may.is_empty();
+    if has_only_policies && !buckets.is_empty() {
+        let why = "--bucket does not limit a policy. Name the bucket in the policy, or add --may";
+        return Err(CommandError::Usage(why.into()));
+    }
+    let permissions = if has_only_policies {
+        Vec::new()
+    } else {
+        combine_permissions(may, &buckets)
+    };
+    KeyScope::with_policies(&permissions, &policies)
+        .map_err(|error| CommandError::Usage(error.to_string()))?;
 
     let client = connection.admin().await?;
     let mut request = AccessKeyRequest {
         name: name.unwrap_or_default(),
         may: permissions,
+        policies,
         seconds: span.map(|span| span.0.as_secs()),
         until: None,
         id: None,

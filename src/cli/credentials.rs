@@ -5,7 +5,8 @@
 //! 1. `GOSSIP_CDN_KEY`;
 //! 2. the key that `login` saved for the node, unless the command needs the admin key and that key
 //!    can be read (see 4);
-//! 3. an issued key in the AWS variables, unless the command manages the node ([`Purpose`]);
+//! 3. an issued key in the AWS variables, unless the command manages the node ([`Purpose`]); or a
+//!    temporary key that is in them, or that the node gives for `AWS_WEB_IDENTITY_TOKEN_FILE`;
 //! 4. the admin key, if the node runs on this machine and this user can read the file;
 //! 5. the root key in `GOSSIP_CDN_ROOT_KEY` and `GOSSIP_CDN_ROOT_SECRET`, or else any key in the
 //!    AWS variables.
@@ -25,9 +26,11 @@ use std::time::Duration;
 use awc::http::header;
 use clap::Args;
 pub(crate) use gossip_cdn_client::client::Key;
-use gossip_cdn_model::grant::KeyId;
+use gossip_cdn_model::grant::policy::ACCOUNT;
+use gossip_cdn_model::grant::{KeyId, Secret};
 use gossip_cdn_platform::admin_key::AdminKey;
-use gossip_cdn_schema::access::AdminKeyResponse;
+use gossip_cdn_schema::access::{AdminKeyResponse, CredentialsResponse, TEMPORARY_PREFIX};
+use gossip_cdn_schema::keys::escaped;
 
 use self::environment::variable;
 use self::logins::Logins;
@@ -80,7 +83,10 @@ enum Purpose {
 /// Reads an access key from two environment variables. Returns `None` if they hold no valid key, or
 /// a key of AWS itself, which must never be sent to a node.
 fn key_in_variables(id_variable: &str, secret_variable: &str) -> Option<Key> {
-    let id = variable(id_variable)?;
+    let mut id = variable(id_variable)?;
+    if id.starts_with(TEMPORARY_PREFIX) {
+        id = format!("{id}/{}", variable("AWS_SESSION_TOKEN")?);
+    }
     let secret = variable(secret_variable)?;
     let key = Key::parse(&format!("{id}:{secret}"), id_variable)?;
     let belongs_to_aws = AWS_PREFIXES.iter().any(|prefix| key.id.starts_with(prefix));
@@ -232,13 +238,23 @@ async fn add_implicit_key(mut client: Client, purpose: Purpose) -> Result<Client
     let aws_key = key_in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
     let root_key = key_in_variables("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET");
     let is_local = client.node.is_on_this_machine();
-    let may_have_key = is_local || aws_key.is_some() || root_key.is_some();
+    let identity = web_identity();
+    let may_have_key = is_local || aws_key.is_some() || root_key.is_some() || identity.is_some();
     // The variables are often set for other programs, so send them only to a node that asks for a
     // key.
     if !may_have_key || !asks_for_key(&client).await {
         return Ok(client);
     }
 
+    if purpose != Purpose::Ownership {
+        match (&aws_key, identity) {
+            (Some(key), _) if key.id.starts_with(TEMPORARY_PREFIX) => {
+                return client.with_key(key.clone());
+            }
+            (None, Some((file, role))) => return with_role(client, &file, &role).await,
+            _ => {}
+        }
+    }
     if purpose == Purpose::Data
         && let Some(key) = &aws_key
     {
@@ -259,6 +275,41 @@ async fn add_implicit_key(mut client: Client, purpose: Purpose) -> Result<Client
         Some(key) => client.with_key(key),
         None => Ok(client),
     }
+}
+
+/// Returns the file with a workload's identity token, and the role that it is for. Returns `None`
+/// if the role belongs to an account at AWS, because then a node must not get the token.
+fn web_identity() -> Option<(String, String)> {
+    let arn = variable("AWS_ROLE_ARN")?;
+    let role = arn.strip_prefix(&format!("arn:aws:iam::{ACCOUNT}:role/"))?;
+    Some((variable("AWS_WEB_IDENTITY_TOKEN_FILE")?, role.to_owned()))
+}
+
+/// Trades the identity token in `file` for a temporary key of `role`, and gives `client` that key.
+async fn with_role(client: Client, file: &str, role: &str) -> Result<Client, CommandError> {
+    const SOURCE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
+    /// A command gets only one key, so that must outlast it.
+    const SECONDS: u64 = 12 * 3600;
+
+    let token = std::fs::read_to_string(file)
+        .map_err(|error| CommandError::of_file("read", Path::new(file), &error))?;
+    // A client with a key never sends it by plain HTTP across the internet.
+    let careful = client.clone().with_key(Key {
+        id: role.to_owned(),
+        secret: Secret::new(token.trim()),
+        source: SOURCE.to_owned(),
+    })?;
+    let path = format!("/-/credentials?role={}&seconds={SECONDS}", escaped(role));
+    let request = careful
+        .read(&path)
+        .insert_header((header::AUTHORIZATION, token.trim()));
+    let body = super::client::collect(client.success(request.send()).await?).await?;
+    let key: CredentialsResponse = client.parse(&body)?;
+    client.with_key(Key {
+        id: format!("{}/{}", key.access_key_id, key.token),
+        secret: Secret::new(key.secret_access_key),
+        source: SOURCE.to_owned(),
+    })
 }
 
 /// Asks the node which file has its admin key, and returns a client that sends that key.

@@ -214,6 +214,13 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
         }
     }
     findings.extend(encryption::check(client, &status.standing.keys).await);
+    if let Ok(Some(names)) = crate::owners::name_buckets(client, |it| it.public_writes).await {
+        findings.push(Finding::warning(
+            "buckets",
+            format!("everybody may upload or delete in these buckets: {names}"),
+            "give each a quota, or end that with `gossip-cdn bucket private BUCKET`",
+        ));
+    }
 
     findings.extend(webhooks::check(client).await);
     findings.extend(check_imports(client).await);

@@ -68,6 +68,9 @@ pub struct ImportArgs {
     /// be repeated
     #[arg(long, value_name = "NAME")]
     merge: Vec<String>,
+    /// Also copy bucket policies that let everybody upload or delete
+    #[arg(long)]
+    public_writes: bool,
     /// Also import the users and service accounts in this file from `mc admin cluster iam export`,
     /// with their secrets
     #[arg(long, value_name = "ZIP")]
@@ -115,6 +118,8 @@ struct Import<'a> {
     transfers: usize,
     follows: bool,
     is_same_source: bool,
+    /// Whether the user has agreed to policies that let everybody write.
+    allows_public_writes: bool,
     /// Whether the user has agreed to copy object locks.
     may_lock: Cell<bool>,
     /// Whether the user has asked for the last pass.
@@ -152,6 +157,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
         transfers: arguments.transfers.into(),
         follows: arguments.follow,
         is_same_source: arguments.same_source,
+        allows_public_writes: arguments.public_writes,
         may_lock: Cell::new(arguments.yes || arguments.dry_run),
         is_ending: Cell::new(false),
         bar: screen.bar("import", None),

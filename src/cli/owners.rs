@@ -10,7 +10,7 @@ use clap::Args;
 use gossip_cdn_model::admission::Invitation;
 use gossip_cdn_model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::access::{AccessKeysResponse, KeyState};
-use gossip_cdn_schema::buckets::BucketsResponse;
+use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse};
 use gossip_cdn_schema::members::{InvitationResponse, MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::secrets::SECRETS;
 use gossip_cdn_schema::time::Span;
@@ -149,6 +149,18 @@ fn parse_owner_name(text: &str) -> Result<String, String> {
 /// Returns the names of the buckets that are not public and do not encrypt, as a text for a
 /// message, or `None` if there is none.
 pub(crate) async fn unencrypted_buckets(client: &Client) -> Result<Option<String>, CommandError> {
+    name_buckets(client, |bucket| {
+        !bucket.public && !bucket.site && !bucket.encryption
+    })
+    .await
+}
+
+/// Returns the first names of the buckets that `is_wanted` accepts, as one text; `None` if there
+/// are none.
+pub(crate) async fn name_buckets(
+    client: &Client,
+    is_wanted: fn(&BucketResponse) -> bool,
+) -> Result<Option<String>, CommandError> {
     const MAX_NAMED: usize = 20;
 
     let mut names = Vec::new();
@@ -157,7 +169,7 @@ pub(crate) async fn unencrypted_buckets(client: &Client) -> Result<Option<String
         let path = with_query("/-/buckets", &[("after", after)]);
         let page: BucketsResponse = client.json(&path).await?;
         for bucket in page.buckets {
-            if !bucket.public && !bucket.site && !bucket.encryption {
+            if is_wanted(&bucket) {
                 names.push(printable(&bucket.name));
             }
         }

@@ -20,8 +20,8 @@ use super::{Connection, Outcome};
 pub struct ApplyArgs {
     /// The setup file, in TOML
     file: PathBuf,
-    /// Also remove the keys, sites, webhooks, domains, access logs and bucket settings that the
-    /// file leaves out
+    /// Also remove the keys, policies, roles, providers, sites, webhooks, domains, access logs and
+    /// bucket settings that the file leaves out
     #[arg(long)]
     prune: bool,
     /// Only print the difference

@@ -9,8 +9,9 @@ use toml::{Table, Value};
 use crate::Error;
 
 /// The settings that are secret, each with its section.
-const SECRETS: [(&str, &str); 3] = [
+const SECRETS: [(&str, &str); 4] = [
     ("keys", "secret"),
+    ("providers", "secret"),
     ("webhooks", "secret"),
     ("webhooks", "token"),
 ];

@@ -56,11 +56,7 @@ pub(super) async fn route(
     }
 
     // Other nodes use this node's address as the host name, even if a site has the same name.
-    let site = if is_from_node {
-        None
-    } else {
-        site_of(request.request())
-    };
+    let site = site_of(request.request()).filter(|_| !is_between_nodes(request.request()));
     // Answer `/readyz` under every host name, except in an S3 request, where it is an ordinary
     // path. A name such as `blog.localhost` may be both a site's and a bucket's, and then counts as
     // the site's.
@@ -112,14 +108,17 @@ async fn serve_api(
     };
     let mut response = if request.method() == Method::OPTIONS {
         ServiceResponse::new(request.into_parts().0, cors.preflight())
-    } else if !request.method().is_safe() && guards.origins.check(request.head()).is_err() {
+    } else if cors.is_allowed()
+        && !request.method().is_safe()
+        && guards.origins.check(request.head()).is_err()
+    {
         // The native API accepts no writes from other origins, so this is an unsigned request of an
         // S3 client.
         s3::serve(request).await?
     } else {
         Box::pin(dispatch(guards, request, next)).await?
     };
-    cors.apply(response.headers_mut());
+    cors.apply(response.response_mut());
     Ok(response)
 }
 
@@ -150,6 +149,7 @@ async fn serve_undeclared_name(
         });
     }
 
+    request.extensions_mut().insert(guard::UndeclaredName);
     let response = serve_api(guards, request, next).await?;
     // Record the name only for the holder of an access key, or of a presigned S3 URL. A shared link
     // does not count, because its holder could send it under any name.
@@ -241,7 +241,7 @@ async fn serve_visitor(
         if is_preflight {
             response = cors.preflight();
         }
-        cors.apply(response.headers_mut());
+        cors.apply(&mut response);
     }
     https.add_hsts(&request, &mut response);
 
@@ -276,6 +276,23 @@ async fn dispatch(
     http::admit(request, next).await
 }
 
+/// Returns whether a member has sent a request, or a node that may be about to join. The TLS key
+/// of a node proves neither, because anybody can make one.
+fn is_between_nodes(request: &HttpRequest) -> bool {
+    let Some(caller) = gossip::caller_of(request) else {
+        return false;
+    };
+    let is_member = |service: &Data<Service>| matches!(service.trusts(caller), Ok(Some(_)));
+    is_for_peer_api(request) || request.app_data().is_some_and(is_member)
+}
+
+/// Returns whether a request is for a route of the peer API. These check the caller themselves, and
+/// let a newcomer show its admission.
+fn is_for_peer_api(request: &HttpRequest) -> bool {
+    let name = request.path().strip_prefix("/gossip/");
+    request.method() == Method::POST && gossip::route_names().any(|route| Some(route) == name)
+}
+
 /// Returns whether a request may arrive through a relay, which is a member that passes connections
 /// on to a node that cannot be reached directly. Only the requests that members send to each other
 /// may, so that a relay does not expose such a node's APIs to clients.
@@ -295,13 +312,9 @@ fn may_be_relayed(request: &HttpRequest) -> bool {
     }
 
     match (request.method(), request.path()) {
-        // These routes check the caller themselves, and let a newcomer show its admission.
-        (&Method::POST, path) => path
-            .strip_prefix("/gossip/")
-            .is_some_and(|name| gossip::route_names().any(|route| route == name)),
         // Every member may ask for these, whether or not it is trusted.
         (&Method::GET, "/-/status" | "/readyz") => matches!(service.trusts(caller), Ok(Some(_))),
-        _ => false,
+        _ => is_for_peer_api(request),
     }
 }
 

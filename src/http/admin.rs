@@ -9,6 +9,7 @@ pub(crate) mod dns;
 pub(crate) mod events;
 pub(crate) mod health;
 pub(crate) mod hosts;
+pub(crate) mod identities;
 pub(crate) mod invitations;
 pub(crate) mod members;
 pub(crate) mod metrics;

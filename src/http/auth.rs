@@ -6,11 +6,12 @@
 //!    argument. The extractor authorizes the request before its body is read, and gives the route
 //!    the parsed resource. For a read it also passes the barrier of a strong bucket.
 //! 3. The check fails closed. If a route succeeds although no extractor has authorized the request,
-//!    [`finish`] replaces the response with an error. A client without a key or an upload link
-//!    cannot reach any route that changes something.
+//!    [`finish`] replaces the response with an error. A client without a key cannot reach any
+//!    route that changes something, except those that upload and delete an object.
 
 mod cookies;
 pub(crate) mod may;
+pub(crate) mod oidc;
 mod watched;
 
 use std::ops::Range;
@@ -22,15 +23,17 @@ use actix_web::web::Data;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::grant::link::{self, LinkCredential};
+use gossip_cdn_protocol::model::grant::policy::{self, Circumstances};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::headers::{entity_tag, etag_of};
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_schema::range::{Selection, select};
+use gossip_cdn_server::guard::UndeclaredName;
 use gossip_cdn_server::request::authorization::{credential, possible_credentials};
 use gossip_cdn_server::request::{self, Action};
-use gossip_cdn_server::transport::Transport;
-use gossip_cdn_service::auth::{Exposure, LinkVisit, Principal, Resource};
+use gossip_cdn_server::transport::{Transport, is_https};
+use gossip_cdn_service::auth::{Exposure, Identity, LinkVisit, Principal, Resource};
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
@@ -86,9 +89,10 @@ pub(crate) async fn admit(
 ) -> Result<(), Error> {
     let resource = resource_of(key.as_ref(), blob);
     let principal = if service.settings.is_locked {
-        Box::pin(authenticate(request, service, resource)).await?
+        let principal = Box::pin(authenticate(request, service, resource)).await?;
+        principal.under(|| circumstances(request))
     } else {
-        Principal::Everybody
+        service.anonymous()
     };
     let (client, key_id) = service.identify(&principal, request::sender_of(request).address);
     request::identify(request, client, key_id);
@@ -96,8 +100,12 @@ pub(crate) async fn admit(
     if resource.is_none() && is_open_path(request.match_info().as_str()) {
         allow(request, Exposure::Public);
     } else {
-        // Whatever right its route checks, a change needs a key or an upload link.
-        if !request.method().is_safe() && !principal.has_upload_link() {
+        // Whatever its route checks, a change needs a key. Only an upload link or the policy of a
+        // bucket can let others write an object.
+        let writes_object = key.is_some()
+            && [Method::PUT, Method::DELETE].contains(request.method())
+            && !principal.is_rejected();
+        if !request.method().is_safe() && !writes_object {
             principal.require_key()?;
         }
         let permit = service.pools.admit_request(request::client_of(request))?;
@@ -112,6 +120,41 @@ pub(crate) async fn admit(
     if let Some(blob) = blob {
         extensions.insert(blob);
     }
+    Ok(())
+}
+
+/// Returns what a policy can test of a request.
+pub(crate) fn circumstances(request: &HttpRequest) -> Circumstances {
+    let referer = request.headers().get(header::REFERER);
+    let mut pairs = request.query_string().split('&');
+    Circumstances {
+        may_be_rebound: request.extensions().contains::<UndeclaredName>(),
+        referer: referer.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
+        encryption: pairs
+            .any(|pair| pair == "encrypt=true")
+            .then(|| "AES256".to_owned()),
+        ..Circumstances::new(request::sender_of(request).address, is_https(request))
+    }
+}
+
+/// Checks that the client may list the keys or the versions in `listing`, with the delimiter and
+/// the limit that it has sent.
+pub(crate) fn check_list(
+    request: &HttpRequest,
+    action: policy::Action,
+    listing: Resource<'_>,
+    delimiter: &str,
+    limit: Option<usize>,
+) -> Result<(), Error> {
+    let principal = principal(request).under(|| Circumstances {
+        delimiter: (!delimiter.is_empty()).then(|| delimiter.to_owned()),
+        max_keys: limit.map(|limit| limit.to_string()),
+        ..circumstances(request)
+    });
+    allow(
+        request,
+        service_of(request)?.authorize(&principal, action, listing)?,
+    );
     Ok(())
 }
 
@@ -130,11 +173,7 @@ fn is_open_path(path: &str) -> bool {
 /// Counts the request of a site's visitor against the client's limit of concurrent requests.
 /// Ignores the request's credentials, because they are not meant for this node.
 pub(crate) fn admit_visitor(request: &HttpRequest, service: &Service) -> Result<(), Error> {
-    let principal = if service.settings.is_locked {
-        Principal::Anonymous
-    } else {
-        Principal::Everybody
-    };
+    let principal = service.anonymous();
     let (client, key_id) = service.identify(&principal, request::sender_of(request).address);
     request::identify(request, client, key_id);
 
@@ -143,22 +182,22 @@ pub(crate) fn admit_visitor(request: &HttpRequest, service: &Service) -> Result<
     Ok(())
 }
 
-/// Checks that the client has `right` on `resource`, and records who else may see the response. A
-/// change that needs the admin right is also written to the audit log.
+/// Checks that the client may do `action` on `resource`, and records who else may see the response.
+/// A change that needs the admin right is also written to the audit log.
 pub(crate) fn check(
     request: &HttpRequest,
-    right: Right,
+    action: policy::Action,
     resource: Resource<'_>,
 ) -> Result<(), Error> {
-    if right == Right::Admin && !request.method().is_safe() {
-        let action = if matches!(resource, Resource::OwnerKey) {
+    if action.right() == Right::Admin && !request.method().is_safe() {
+        let audited = if matches!(resource, Resource::OwnerKey) {
             Action::OwnerKey
         } else {
             Action::Admin
         };
-        audit(request, action);
+        audit(request, audited);
     }
-    let exposure = service_of(request)?.authorize(&principal(request), right, resource)?;
+    let exposure = service_of(request)?.authorize(&principal(request), action, resource)?;
     allow(request, exposure);
     Ok(())
 }
@@ -168,14 +207,14 @@ pub(crate) fn check(
 /// `resource`.
 pub(crate) async fn check_fresh(
     request: &HttpRequest,
-    right: Right,
+    action: policy::Action,
     resource: Resource<'_>,
 ) -> Result<(), Error> {
     let service = service_of(request)?;
     let principal = principal(request);
     let freshness = freshness(request);
 
-    let is_download = right == Right::Read && request.method() == Method::GET;
+    let is_download = action == policy::Action::GetObject && request.method() == Method::GET;
     let exposure = if is_download {
         let range_of = |size| only_range(request, size);
         let (exposure, prefetch) = service
@@ -189,7 +228,7 @@ pub(crate) async fn check_fresh(
         exposure
     } else {
         service
-            .authorize_fresh(&principal, &freshness, right, resource)
+            .authorize_fresh(&principal, &freshness, action, resource)
             .await?
     };
     allow(request, exposure);
@@ -322,9 +361,11 @@ fn correct_etag(request: &HttpRequest, headers: &mut HeaderMap) {
 pub(crate) fn may_read_target(request: &HttpRequest) -> bool {
     let key = KeyPath::of(request).ok();
     let blob = BlobId::of(request).ok();
-    let resource = resource_of(key.as_ref(), blob).unwrap_or(Resource::Node);
-    service_of(request)
-        .is_ok_and(|service| service.allows(&principal(request), Right::Read, resource))
+    let (action, resource) = match resource_of(key.as_ref(), blob) {
+        Some(file) => (policy::Action::GetObject, file),
+        None => (policy::Action::ReadNode, Resource::Node),
+    };
+    service_of(request).is_ok_and(|service| service.allows(&principal(request), action, resource))
 }
 
 /// Returns the token of the shared link in the request's query, if there is one.
@@ -345,9 +386,7 @@ pub(crate) fn carried_link(request: &HttpRequest) -> Option<LinkCredential> {
 /// `None` if the request was not authenticated by a link.
 pub(crate) fn link_query(request: &HttpRequest) -> Option<String> {
     let token = link_token(request)?;
-    if !matches!(principal(request), Principal::Link(_)) {
-        return None;
-    }
+    principal(request).link()?;
     Some(format!("{}={token}", link::PARAMETER))
 }
 
@@ -370,14 +409,14 @@ async fn authenticate(
         Some(credential) if password.is_none() => {
             authenticate_key(request, service, credential).await?
         }
-        Some(_) | None => Principal::Anonymous,
+        Some(_) | None => Principal::ANONYMOUS,
     };
 
     // A shared link can allow only the read of a file or a folder, or the upload of an object.
     let Some(resource) = resource else {
         return Ok(principal);
     };
-    let has_key = principal.require_key().is_ok();
+    let has_key = principal.has_key();
     let is_keyless_upload =
         !has_key && request.method() == Method::PUT && matches!(resource, Resource::Object(..));
     if !request.method().is_safe() && !is_keyless_upload {
@@ -385,7 +424,7 @@ async fn authenticate(
     }
 
     if let Some(token) = link_token(request)
-        && (is_keyless_upload || !may_read_without_link(service, &principal, resource))
+        && (is_keyless_upload || !may_read_without_link(request, service, &principal, resource))
     {
         let visit = LinkVisit {
             token,
@@ -415,7 +454,7 @@ fn link_password<'a>(request: &HttpRequest, credential: &'a str) -> Option<&'a s
     link_token(request).is_some().then_some(password)
 }
 
-/// Verifies a credential of the form `ID:SECRET`. A wrong key gives [`Principal::Rejected`], and is
+/// Verifies a credential of the form `ID:SECRET`. A wrong key gives [`Identity::Rejected`], and is
 /// noted for the log.
 async fn authenticate_key(
     request: &HttpRequest,
@@ -428,12 +467,12 @@ async fn authenticate_key(
         .authenticate(id, secret, sender, Transport::of(request).plain_from)
         .await?;
 
-    if matches!(principal, Principal::Rejected(_)) {
+    if principal.is_rejected() {
         request::note(request, |details| {
             details.rejected_key = service.loggable_id(id)
         });
     }
-    if matches!(principal, Principal::Admin) {
+    if matches!(principal.identity, Identity::Admin) {
         // This exempts the operator's address from the limit on TLS handshakes.
         gossip::on_operator(request);
     }
@@ -441,15 +480,21 @@ async fn authenticate_key(
 }
 
 /// Returns whether `principal` already may read all that a shared link to `resource` would open.
-fn may_read_without_link(service: &Service, principal: &Principal, resource: Resource<'_>) -> bool {
+fn may_read_without_link(
+    request: &HttpRequest,
+    service: &Service,
+    principal: &Principal,
+    resource: Resource<'_>,
+) -> bool {
+    let principal = &principal.clone().under(|| circumstances(request));
     // A link to a folder also allows listing it, which a public folder may not.
     if let Resource::Object(owner, bucket, key) = resource
         && is_folder(key)
     {
         let listing = Resource::Listing(owner, bucket, key);
-        return service.allows(principal, Right::Read, listing);
+        return service.allows(principal, policy::Action::ListBucket, listing);
     }
-    service.allows(principal, Right::Read, resource)
+    service.allows(principal, policy::Action::GetObject, resource)
 }
 
 /// Verifies a shared link. If the link is valid and the client has sent its password, the response
@@ -469,7 +514,7 @@ async fn authenticate_link(
         .authenticate_link(visit, resource, &freshness)
         .await?;
 
-    if matches!(principal, Principal::Link(_)) {
+    if principal.link().is_some() {
         // Checking the link may have waited for this node to catch up (a read barrier). Store
         // `freshness`, so that the route's reads do not wait again.
         request.extensions_mut().insert(Rc::new(freshness));

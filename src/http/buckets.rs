@@ -8,7 +8,8 @@ pub(crate) mod versions;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
+use gossip_cdn_protocol::model::grant::policy::{Policy, Target, Truth};
 use gossip_cdn_protocol::model::trash::TrashPeriod;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{
@@ -27,7 +28,8 @@ use serde::Deserialize;
 
 use crate::auth;
 use crate::auth::may::{
-    AnyKey, May, MayAdmin, MayCreate, MayDelete, MayRead, PartOfBucket, WholeBucket,
+    AnyKey, May, MayAdmin, MayCreateBucket, MayDeleteBucket, MaySeeBucket, PartOfBucket,
+    WholeBucket,
 };
 use crate::blobs::download::StaleQuery;
 use crate::blobs::list::page_limit;
@@ -175,7 +177,7 @@ pub(crate) async fn list_buckets(
 #[get("/-/buckets/{bucket}")]
 pub(crate) async fn list_keys(
     _key: AnyKey,
-    May(PartOfBucket(name)): MayRead<PartOfBucket>,
+    May(PartOfBucket(name)): MaySeeBucket,
     request: HttpRequest,
     query: Query<NamesQuery>,
     service: Data<Service>,
@@ -186,11 +188,8 @@ pub(crate) async fn list_keys(
         after,
         limit,
     } = &*query;
-    auth::check(
-        &request,
-        Right::List,
-        Resource::Listing(service.buckets.owner, &name, prefix),
-    )?;
+    let listing = Resource::Listing(service.buckets.owner, &name, prefix);
+    auth::check_list(&request, Action::ListBucket, listing, delimiter, *limit)?;
     let bucket = describe_by_name(&request, &service, &name)?;
     let query = KeyQuery {
         prefix,
@@ -248,7 +247,7 @@ fn describe_object(service: &Service, bucket: &str, object: ListedObject) -> Obj
 )]
 #[put("/-/buckets/{bucket}")]
 pub(crate) async fn make_bucket(
-    May(PartOfBucket(name)): MayCreate<PartOfBucket>,
+    May(PartOfBucket(name)): MayCreateBucket,
     request: HttpRequest,
     query: Query<NewBucket>,
     service: Data<Service>,
@@ -256,7 +255,7 @@ pub(crate) async fn make_bucket(
     check_consistency(&service, query.consistency)?;
     let is_eventual = query.consistency == Some(Consistency::Eventual);
     if is_eventual {
-        auth::check(&request, Right::Admin, Resource::Bucket(&name))?;
+        auth::check(&request, Action::Admin, Resource::Bucket(&name))?;
     }
     let is_new = service
         .buckets
@@ -298,8 +297,12 @@ pub(crate) async fn change_bucket(
     change: Query<BucketChange>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
+    let principal = auth::principal(&request);
+    for action in change.s3_actions() {
+        service.authorize_unless_denied(&principal, action, Resource::Bucket(&name))?;
+    }
     check_consistency(&service, change.consistency)?;
-    let apply = |config: &mut BucketConfig| change.apply(config);
+    let apply = |config: &mut BucketConfig| change.apply(&name, config);
     if change.dry_run == Some(true) {
         service.buckets.check_configure(&name, apply).await?;
     } else {
@@ -329,7 +332,7 @@ pub(crate) async fn change_bucket(
 )]
 #[delete("/-/buckets/{bucket}")]
 pub(crate) async fn remove_bucket(
-    May(WholeBucket(name)): MayDelete<WholeBucket>,
+    May(WholeBucket(name)): MayDeleteBucket,
     request: HttpRequest,
     query: Query<RemovalQuery>,
     service: Data<Service>,
@@ -344,10 +347,47 @@ pub(crate) async fn remove_bucket(
 }
 
 impl BucketChange {
+    /// Returns the actions with which S3 makes this change. A `Deny` of one of them holds here too.
+    fn s3_actions(&self) -> impl Iterator<Item = Action> {
+        // Without `..`, a new setting cannot be forgotten.
+        let Self {
+            public,
+            listable,
+            public_uploads,
+            ignore_acls,
+            keep_versions,
+            max_retention,
+            encryption,
+            prefix: _,
+            max_bytes: _,
+            max_objects: _,
+            trash: _,
+            compression: _,
+            dry_run: _,
+            consistency: _,
+        } = self;
+        let access = public.or(*listable).or(*public_uploads).or(*ignore_acls);
+        [
+            access.and(Some(Action::PutBucketAcl)),
+            keep_versions
+                .as_ref()
+                .and(Some(Action::PutBucketVersioning)),
+            keep_versions
+                .as_ref()
+                .and(Some(Action::PutLifecycleConfiguration)),
+            max_retention
+                .as_ref()
+                .and(Some(Action::PutBucketObjectLockConfiguration)),
+            encryption.and(Some(Action::PutEncryptionConfiguration)),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
     /// Applies the change to `config`. Fails if a value is malformed, or if the result would be
     /// inconsistent.
-    fn apply(&self, config: &mut BucketConfig) -> Result<(), Error> {
-        self.apply_public(config)?;
+    fn apply(&self, name: &str, config: &mut BucketConfig) -> Result<(), Error> {
+        self.apply_public(name, config)?;
         if let Some(allows_public_uploads) = self.public_uploads {
             config.allows_public_uploads = allows_public_uploads;
         }
@@ -368,7 +408,7 @@ impl BucketChange {
             config.max_retention_days = versions::parse_max_retention(text)?;
         }
 
-        if self.public == Some(false) && config.is_public(&self.prefix) {
+        if self.public == Some(false) && config.has_public_prefix(&self.prefix) {
             return Err(bad_settings(
                 "This prefix is inside a public bucket or prefix. Make the wider one private \
                  instead.",
@@ -397,7 +437,7 @@ impl BucketChange {
 
     /// Applies the parameters `public` and `prefix`. Making the whole bucket private also removes
     /// its policy.
-    fn apply_public(&self, config: &mut BucketConfig) -> Result<(), Error> {
+    fn apply_public(&self, name: &str, config: &mut BucketConfig) -> Result<(), Error> {
         if !is_folder(&self.prefix) {
             return Err(bad_settings(
                 "The prefix must end in a slash. Otherwise images would also cover \
@@ -420,14 +460,18 @@ impl BucketChange {
 
         // Neither a site nor a policy may keep exposing what the client wants to make private.
         if is_whole_bucket {
-            config.policy = None;
+            config.policy = config
+                .policy
+                .as_ref()
+                .and_then(Policy::without_public_statements);
             if config.has_releases() {
                 let why = "This bucket is private, but its site is not. `gossip-cdn site rm` ends \
                            the site, with its host names and rules.";
                 return Err(Error::BucketState(why.to_owned()));
             }
         }
-        if config.policy_in_force().touches(&self.prefix) {
+        let is_inside_public = config.has_public_prefix(&self.prefix);
+        if !is_inside_public && config.publishes_folder(name, &self.prefix) != Truth::No {
             return Err(bad_settings(
                 "The bucket's policy makes this prefix public. Change the policy, or make the \
                  whole bucket private.",
@@ -504,10 +548,18 @@ fn describe(
 
     // The usage reveals something about all objects, so a key that covers only a prefix does not
     // get it.
-    let may_see_usage = [Right::Read, Right::Create, Right::Admin]
+    let may_see_usage = [Action::ListBucket, Action::CreateObject, Action::Admin]
         .into_iter()
-        .any(|right| service.allows(&principal, right, whole_bucket));
-    let may_publish = service.allows(&principal, Right::Create, Resource::PartOf(&bucket.name));
+        .any(|action| {
+            service
+                .authorize_private(&principal, action, whole_bucket)
+                .is_ok()
+        });
+    let may_publish = service.allows(
+        &principal,
+        Action::CreateObject,
+        Resource::PartOf(&bucket.name),
+    );
     let usage = if may_see_usage {
         Some(service.buckets.usage(&bucket)?)
     } else {
@@ -535,7 +587,7 @@ fn describe(
     };
     // The empty prefix stands for the whole bucket, which the field `public` reports.
     let public_prefixes = config
-        .public_prefixes()
+        .public_prefixes(&bucket.name)
         .into_iter()
         .filter(|prefix| !prefix.is_empty())
         .collect();
@@ -544,8 +596,18 @@ fn describe(
         url: base_url_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
         consistency,
-        public: config.is_public(""),
-        listable: config.is_listable || config.is_publicly_listable(""),
+        public: config.public_prefixes(&bucket.name).contains(""),
+        listable: config.is_listable
+            || config.allows_everybody(
+                Action::ListBucket,
+                Target::Listing(&bucket.name, Some("")),
+                None,
+            ) != Truth::No,
+        public_writes: config
+            .policy
+            .as_ref()
+            .is_some_and(Policy::has_public_writes)
+            && !config.access_block().ignore_policy,
         public_uploads: config.allows_public_uploads,
         ignore_acls: config.ignores_acls,
         compression: !config.is_uncompressed,

@@ -279,6 +279,15 @@ fn mount_access(routes: &mut Routes<'_>) {
     routes.add(access_keys::whoami);
     routes.add(access_keys::begin_session);
     routes.add(access_keys::end_session);
+    routes.add(admin::identities::list_identities);
+    routes.add(admin::identities::put_policy);
+    routes.add(admin::identities::remove_policy);
+    routes.add(admin::identities::remove_role);
+    routes.add(admin::identities::remove_provider);
+    routes.add(admin::identities::explain_access);
+    routes.add(auth::oidc::container_credentials);
+    routes.add(auth::oidc::begin_sign_in);
+    routes.add(auth::oidc::finish_sign_in);
     routes.add(admin::webhooks::list_webhooks);
     routes.add(admin::webhooks::put_webhook);
     routes.add(admin::webhooks::remove_webhook);

@@ -19,7 +19,7 @@ use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
 use crate::auth;
-use crate::auth::may::{MayAdmin, MayCreate, MayRead, Membership};
+use crate::auth::may::{MayAdmin, MayCreateBlob, MayReadNode, Membership};
 use crate::blobs::list::page_limit;
 use crate::blobs::upload::content_type;
 use crate::body;
@@ -100,7 +100,7 @@ pub(crate) struct HistoryParams {
 )]
 #[post("/-/messages")]
 pub(crate) async fn say(
-    _may: MayCreate,
+    _may: MayCreateBlob,
     request: HttpRequest,
     query: Query<SendQuery>,
     payload: Payload,
@@ -200,7 +200,7 @@ fn is_text_type(media_type: &str) -> bool {
 )]
 #[get("/-/messages")]
 pub(crate) async fn list(
-    _may: MayRead,
+    _may: MayReadNode,
     params: Query<HistoryParams>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -234,7 +234,7 @@ pub(crate) async fn list(
 )]
 #[get("/-/messages/{id}")]
 pub(crate) async fn one(
-    _may: MayRead,
+    _may: MayReadNode,
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {

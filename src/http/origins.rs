@@ -6,7 +6,7 @@ use actix_web::http::Uri;
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, post};
 use gossip_cdn_cache::Worker;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use gossip_cdn_schema::cache::{CacheResponse, PurgeResponse};
 use gossip_cdn_server::exposition::{Samples, register_gauges};
@@ -76,7 +76,7 @@ pub(crate) async fn purge(
     } else {
         Resource::Node
     };
-    auth::check(&request, Right::Write, resource)?;
+    auth::check(&request, policy::Action::Purge, resource)?;
 
     let Some(cached_path) = sites.cached_path(&host, &path) else {
         let detail =

@@ -20,7 +20,7 @@ use gossip_cdn_server::assets::Assets;
 use gossip_cdn_server::page::{Page, Text};
 use gossip_cdn_service::{Error, Service};
 
-use crate::auth::may::{Anybody, MayRead};
+use crate::auth::may::{Anybody, MayReadNode};
 use crate::errors::HttpError;
 use crate::links::base_url_of;
 
@@ -42,7 +42,7 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "files/selection.js" "files/share.js" "files/spread.js" "files/thumbnail.js"
     "files/transfer.js" "files/undo.js" "files/uploads.js" "files/versions.js" "format.js"
     "health.js" "icon.svg" "icons.js" "live.js" "manage/connect.js" "manage/keys.js"
-    "manage/links.js"
+    "manage/links.js" "manage/policies.js" "manage/provider.js"
     "manage/releases.js" "manage/restore.js" "manage/settings.js" "manage/sites.js"
     "manage/space.js" "manage/texts.js" "manage/trash-preview.js" "manage/trash.js"
     "network/changes.js" "network/disks.js" "network/map.js" "network/marks.js"
@@ -75,7 +75,7 @@ const LOCKED_FOOT: &str = "<a href=\"/openapi.json\">API</a>";
 #[get("/")]
 pub(crate) async fn page(
     _may: Anybody,
-    may_read: Option<MayRead>,
+    may_read: Option<MayReadNode>,
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -90,6 +90,10 @@ pub(crate) async fn page(
     // The scripts look for these hidden elements.
     if settings.is_locked {
         body += "<div hidden data-locked></div>";
+        // A node that cannot read its providers still lets people sign in with a key.
+        for name in service.sign_in_providers().unwrap_or_default() {
+            body += &format!("<div hidden data-provider=\"{}\"></div>", Text(&name));
+        }
     }
     if let Some(url) = &settings.demo_console {
         body += &format!("<div hidden data-demo=\"{}\"></div>", Text(url));

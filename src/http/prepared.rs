@@ -28,6 +28,7 @@ use gossip_cdn_server::request::reuse::{self, Accounting, BodySource};
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::read::reuse::Baseline;
 use prometheus_client::metrics::counter::Counter;
@@ -209,7 +210,10 @@ impl Prepared {
             .extensions()
             .get::<Rc<Freshness>>()
             .is_some_and(|freshness| freshness.has_tried_barrier());
+        // A condition of a policy may have tested the address or the referer.
+        let exposure = request.extensions().get::<Exposure>().copied();
         let is_reusable = response.status() == StatusCode::OK
+            && exposure.is_none_or(|exposure| exposure <= Exposure::Unguarded)
             && !has_tried_barrier
             && !response.headers().contains_key(header::SET_COOKIE)
             && auth::carried_link(request).is_none()

@@ -9,7 +9,7 @@ use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_protocol::model::grant::Creator;
 use gossip_cdn_protocol::model::grant::link::{LinkCredential, PARAMETER};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_schema::access::{LinkRequest, LinkResponse, LinksResponse, ShareResponse};
@@ -101,9 +101,9 @@ pub(crate) async fn create_link(
     options.check()?;
 
     let right = if options.may_read {
-        Right::Read
+        policy::Action::ListBucket
     } else {
-        Right::Create
+        policy::Action::CreateObject
     };
     let query = ShareQuery {
         blob,
@@ -160,12 +160,13 @@ pub(crate) async fn list_links(
         .map(|(link, secret)| LinkResponse {
             id: link.id().to_string(),
             url: secret.map(|secret| url_of(&request, &service, &link.path, secret)),
-            path: link.path,
-            name: link.name,
+            path: link.path.clone(),
+            name: link.name.clone(),
             creator: match link.creator {
                 Creator::AdminKey(_) => "admin".to_owned(),
                 Creator::RootKey(_) => "root".to_owned(),
                 Creator::Issued(id) => id.to_string(),
+                Creator::Subject(_) => service.person_behind(&link).unwrap_or_default(),
             },
             created: rfc3339(link.created),
             until: rfc3339(link.until),
@@ -242,7 +243,7 @@ pub(crate) async fn share(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     audit(&request, Action::Admin);
-    let shareable = find_shareable(&request, &service, &query, Right::Read).await?;
+    let shareable = find_shareable(&request, &service, &query, policy::Action::ListBucket).await?;
     // This gives the bucket, if there is one, the incarnation that `sign_link` needs.
     service.prepare_link(&shareable.shared).await?;
     let seconds = query.seconds.unwrap_or(WEEK);
@@ -347,37 +348,52 @@ async fn find_shareable(
     request: &HttpRequest,
     service: &Service,
     query: &ShareQuery,
-    folder_right: Right,
+    folder_right: policy::Action,
 ) -> Result<Shareable, Error> {
     service.require_locked()?;
     let (shared, resource) = parse_target(service, query)?;
     let right = match shared {
-        Shared::Blob(_) => Right::Read,
+        Shared::Blob(_) => policy::Action::GetObject,
         Shared::Folder { .. } => folder_right,
+    };
+    // Each upload is checked again, so its folder may have holes.
+    let checked = if let Resource::Listing(owner, bucket, prefix) = resource
+        && right == policy::Action::CreateObject
+    {
+        Resource::Object(owner, bucket, prefix)
+    } else {
+        resource
     };
     let principal = auth::principal(request);
     let exposure = service
-        .authorize_fresh(&principal, &freshness(request), right, resource)
+        .authorize_fresh(&principal, &freshness(request), right, checked)
         .await?;
     // The check also passes if the resource is public. But it may be private tomorrow, so the
-    // access key itself must have the right. Only then is the exposure `Private`.
-    let is_granted_by_key = exposure == Exposure::Private;
-    if !is_granted_by_key {
+    // access key itself must have the right. The service checks that again for each visitor.
+    if exposure != Exposure::Private {
         return Err(Denial::Lacks(right).into());
     }
 
     let path = path_to(service, &shared).await?;
     note(request, |details| details.subject = Some(path.clone()));
 
+    let reading = match shared {
+        Shared::Blob(_) => policy::Action::GetObject,
+        Shared::Folder { .. } => policy::Action::ListBucket,
+    };
     let has_public_files = match &shared {
-        Shared::Folder { bucket, prefix } => service
-            .buckets
-            .bucket(bucket)?
-            .is_some_and(|bucket| bucket.config.is_public_key(prefix)),
+        Shared::Folder { bucket, prefix } => {
+            service.buckets.bucket(bucket)?.is_some_and(|bucket| {
+                bucket
+                    .config
+                    .public_prefixes(&bucket.name)
+                    .iter()
+                    .any(|public| prefix.starts_with(public))
+            })
+        }
         Shared::Blob(_) => false,
     };
-    let is_public =
-        has_public_files || service.allows(&Principal::Anonymous, Right::Read, resource);
+    let is_public = has_public_files || service.allows(&Principal::ANONYMOUS, reading, resource);
     Ok(Shareable {
         shared,
         path,

@@ -17,7 +17,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_protocol::VersionId;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_schema::keys::{base_name, is_folder};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_service::auth::Resource;
@@ -70,7 +70,7 @@ pub(crate) async fn respond(
     // URL to another server.
     let page = path.with_key("404.html".to_owned());
     let may_send_page = auth::carried_link(request).is_none()
-        && auth::check(request, Right::Read, page.resource()).is_ok();
+        && auth::check(request, Action::GetObject, page.resource()).is_ok();
     if may_send_page {
         let status = StatusCode::NOT_FOUND;
         if let Some(response) =
@@ -148,7 +148,7 @@ fn expects_folder_redirect(
 ) -> bool {
     let is_browser = accept::form(request.headers()) == accept::Form::Html;
     let has_query = request.uri().query().is_some();
-    let has_key = service.settings.is_locked && auth::principal(request).require_key().is_ok();
+    let has_key = service.settings.is_locked && auth::principal(request).has_key();
     is_browser || policy == ContentPolicy::Site || has_query || has_key
 }
 
@@ -168,7 +168,8 @@ async fn serve_folder(
     // returns true if it is worth looking again.
     let mut exists = has_folder(service, path)?;
     let mut has_index = has_object(service, &index)?;
-    let has_content = exists && (has_index || auth::check(request, Right::Read, listing).is_ok());
+    let has_content =
+        exists && (has_index || auth::check(request, Action::ListBucket, listing).is_ok());
     if !has_content {
         let freshness = auth::freshness(request);
         if service
@@ -189,22 +190,25 @@ async fn serve_folder(
         return Ok(redirect_to_folder(request));
     }
     if zip.as_deref().is_some_and(is_set) {
-        auth::check(request, Right::Read, listing)?;
+        auth::check(request, Action::ListBucket, listing)?;
         return zip::respond(request, service, path).await;
     }
     if qr.as_deref().is_some_and(is_set) && !is_site {
-        let linked_page = if has_index { index.resource() } else { listing };
-        auth::check(request, Right::Read, linked_page)?;
+        if has_index {
+            auth::check(request, Action::GetObject, index.resource())?;
+        } else {
+            auth::check(request, Action::ListBucket, listing)?;
+        }
         return qr_code(request, service, request.path());
     }
     // With a shared link, the relative links of `index.html` would lack the token. Such a client
     // gets the listing instead.
     if has_index && auth::carried_link(request).is_none() {
-        auth::check(request, Right::Read, index.resource())?;
+        auth::check(request, Action::GetObject, index.resource())?;
         return serve_file(request, service, &index, policy).await;
     }
 
-    auth::check(request, Right::Read, listing)?;
+    auth::check(request, Action::ListBucket, listing)?;
     // Under the name of a site, a query belongs to the page, so there are no thumbnails.
     let has_gallery = !is_site && accept::form(request.headers()) == accept::Form::Html;
     let after = after.unwrap_or_default();

@@ -18,20 +18,20 @@ mod config;
 pub mod cors;
 pub mod events;
 pub mod lifecycle;
-pub mod policy;
 pub mod site;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::config::BucketConfig;
+use crate::grant::policy::MAX_POLICY;
 use crate::is_default;
 use crate::object::{ObjectError, check_place, has_control};
 use crate::record::Record;
 use crate::record::json;
 use crate::time::WallTime;
 
-/// The largest [`BucketConfig`], in bytes of JSON, without its lifecycle rules. Most requests read
-/// these settings.
+/// The largest [`BucketConfig`], in bytes of JSON, without its lifecycle rules and its policy. Most
+/// requests read these settings.
 pub const MAX_CONFIG: usize = 8 << 10;
 /// The largest list of lifecycle rules, in bytes of JSON. It has room for S3's 1,000 rules.
 pub const MAX_LIFECYCLE: usize = 256 << 10;
@@ -144,7 +144,9 @@ impl BucketSettings {
         let site_overhead = self.config.site.as_ref().map_or(0, |site| {
             (json::size(site) - site.settings.plain_size()).min(2 * MAX_CONFIG)
         });
-        let max_size = MAX_CONFIG + lifecycle_size + site_overhead;
+        // Escapes can double a policy, and so can a merge with a concurrent one.
+        let policy_size = json::size(&self.config.policy).min(4 * MAX_POLICY);
+        let max_size = MAX_CONFIG + lifecycle_size + site_overhead + policy_size;
         if lifecycle_size > MAX_LIFECYCLE || json::size(&self.config) > max_size {
             return Err(ObjectError::SettingsTooLarge);
         }
@@ -215,7 +217,7 @@ mod tests {
         assert_eq!(resolved(&[Some(&bucket(1, true)), None]), None);
         let later = resolved(&[Some(&bucket(1, true)), Some(&bucket(2, false))]).unwrap();
         assert_eq!(later.incarnation, Incarnation(2));
-        assert!(!later.config.is_public(""));
+        assert!(!later.config.is_published());
     }
 
     #[test]

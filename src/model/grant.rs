@@ -1,16 +1,20 @@
 //! Access keys: the credentials that the nodes of a closed network issue to clients.
 //!
-//! 1. A key has an id, a secret and a [`scope`], which lists what the key may do and in which
-//!    buckets.
+//! 1. A key has an id, a secret and a [`scope`], which lists its permissions and the names of
+//!    its policies.
 //! 2. The nodes of one owner replicate their keys in the [`ledger`], so a key works on all of these
 //!    nodes. The ledger includes the secrets, because a node needs the secret to verify an S3
 //!    signature.
 //! 3. A key is valid until it expires or is revoked. It also becomes invalid when any node of its
 //!    owner is expelled, because that node knows the secret.
 //! 4. A key can create a shared [`link`], which opens one blob or folder without a key.
+//! 5. A [`policy`] says what is allowed or denied. Named policies, roles and providers are in
+//!    [`identity`].
 
+pub mod identity;
 pub mod ledger;
 pub mod link;
+pub mod policy;
 pub mod scope;
 pub mod stored_link;
 
@@ -50,12 +54,15 @@ pub enum Creator {
     RootKey(KeyId),
     /// An issued key.
     Issued(KeyId),
+    /// A person who has signed in, by [`crate::grant::identity::Subject::number`]. Only a stored
+    /// link has room for their roles.
+    Subject(KeyId),
 }
 
 impl Creator {
     /// Returns the id under which the key's revocation is recorded.
     pub fn id(self) -> KeyId {
-        let (Self::AdminKey(id) | Self::RootKey(id) | Self::Issued(id)) = self;
+        let (Self::AdminKey(id) | Self::RootKey(id) | Self::Issued(id) | Self::Subject(id)) = self;
         id
     }
 }
@@ -131,6 +138,11 @@ impl IssuedKey {
         self.chosen_id
             .clone()
             .unwrap_or_else(|| self.id.to_string())
+    }
+
+    /// Returns whether this key only signs temporary keys. No client gets its secret.
+    pub fn is_signer(&self) -> bool {
+        self.scope.is_empty()
     }
 
     /// Returns whether the name, the id and the secret are within their limits.

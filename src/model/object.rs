@@ -139,6 +139,18 @@ pub enum Acl {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Tags(pub BTreeMap<String, String>);
 
+impl Tags {
+    /// Returns the bytes of their keys and values.
+    pub fn size(&self) -> u64 {
+        size_of_pairs(&self.0)
+    }
+}
+
+fn size_of_pairs(pairs: &BTreeMap<String, String>) -> u64 {
+    let sizes = pairs.iter().map(|(name, value)| name.len() + value.len());
+    sizes.sum::<usize>() as u64
+}
+
 /// Why an object, or the settings of a bucket, cannot be written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
@@ -178,7 +190,7 @@ pub enum ObjectError {
     Inconsistent,
     /// Beyond [`MAX_CONFIG`].
     #[error(
-        "the settings of a bucket, with its policy, must fit into {MAX_CONFIG} bytes, and its \
+        "the settings of a bucket must fit into {MAX_CONFIG} bytes, and its \
          lifecycle rules into {MAX_LIFECYCLE}"
     )]
     SettingsTooLarge,
@@ -263,10 +275,7 @@ impl Object {
 
     /// Returns the bytes of the names and values of the headers.
     pub fn headers_size(&self) -> u64 {
-        let headers = self.headers.iter();
-        headers
-            .map(|(name, value)| (name.len() + value.len()) as u64)
-            .sum()
+        size_of_pairs(&self.headers)
     }
 
     fn checksum_algorithm(&self) -> Option<Algorithm> {

@@ -46,6 +46,91 @@ pub async fn connect_to_any(addresses: &[SocketAddr]) -> Result<Socket, ConnectE
     Err(last_error)
 }
 
+/// Returns whether nobody on the network can read or change a request for `url`: it uses HTTPS, or
+/// stays on this machine.
+pub fn is_confidential(url: &str) -> bool {
+    let Ok(url) = url.parse::<Uri>() else {
+        return false;
+    };
+    let Some(host) = url.host() else {
+        return false;
+    };
+    let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+    let is_local = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
+    url.scheme_str() == Some("https") || (url.scheme_str() == Some("http") && is_local)
+}
+
+/// One request for a small document, over a connection of its own.
+pub struct Fetch<'a> {
+    /// The URL, which must be [confidential](is_confidential).
+    pub url: &'a str,
+    /// The value of `Authorization`.
+    pub authorization: Option<String>,
+    /// The encoded fields of a form. With them, the request is a `POST`.
+    pub form: Option<String>,
+}
+
+impl<'a> Fetch<'a> {
+    /// How long the whole exchange may take.
+    const TIMEOUT: Duration = Duration::from_secs(10);
+    /// The largest response, in bytes.
+    const MAX_RESPONSE: usize = 256 << 10;
+
+    /// Returns a plain `GET` of `url`.
+    pub fn get(url: &'a str) -> Self {
+        Self {
+            url,
+            authorization: None,
+            form: None,
+        }
+    }
+
+    /// Sends the request, and returns the body of a response with status 200. `authority` has the
+    /// certificates in PEM that are trusted instead of the machine's. The error is a phrase.
+    pub async fn send(self, authority: Option<&str>) -> Result<bytes::Bytes, String> {
+        let url = self.url;
+        if !is_confidential(url) {
+            return Err(format!("{url:?} is not a URL with https://"));
+        }
+        let tls = match authority {
+            Some(pem) => crate::tls::trusting(pem),
+            None => url.starts_with("https").then(crate::tls::trusted_here),
+        };
+        let settings = ClientSettings {
+            tls,
+            response_timeout: None,
+            user_agent: Some("gossip-cdn"),
+            ..ClientSettings::default()
+        };
+        let client = settings.build();
+        let mut request = match self.form {
+            Some(_) => client
+                .post(url)
+                .content_type("application/x-www-form-urlencoded"),
+            None => client.get(url),
+        };
+        request = request.insert_header((header::ACCEPT, "application/json"));
+        if let Some(authorization) = self.authorization {
+            request = request.insert_header((header::AUTHORIZATION, authorization));
+        }
+
+        let exchange = async {
+            let sent = match self.form {
+                Some(form) => request.send_body(form),
+                None => request.send(),
+            };
+            let mut response = sent.await.map_err(|error| format!("{url}: {error}"))?;
+            if response.status() != awc::http::StatusCode::OK {
+                return Err(format!("{url} has answered {}", response.status()));
+            }
+            let body = response.body().limit(Self::MAX_RESPONSE).await;
+            body.map_err(|error| format!("{url}: {error}"))
+        };
+        let result = tokio::time::timeout(Self::TIMEOUT, exchange).await;
+        result.unwrap_or_else(|_| Err(format!("{url} has not answered in time")))
+    }
+}
+
 /// A connection that is being opened.
 type Connecting = LocalBoxFuture<'static, Result<Connection<Uri, Stream>, ConnectError>>;
 

@@ -281,10 +281,26 @@ pub fn authorities_here() -> RootCertStore {
 /// Returns the TLS configuration for connections to servers with ordinary certificates. It trusts
 /// the authorities that [`authorities_here`] returns.
 pub fn trusted_here() -> Arc<ClientConfig> {
+    client_of(authorities_here())
+}
+
+/// Returns the TLS configuration that trusts only the authorities in `pem`; `None` if that has no
+/// certificate.
+pub fn trusting(pem: &str) -> Option<Arc<ClientConfig>> {
+    use rustls::pki_types::pem::PemObject as _;
+
+    let mut authorities = RootCertStore::empty();
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        authorities.add(certificate.ok()?).ok()?;
+    }
+    (!authorities.is_empty()).then(|| client_of(authorities))
+}
+
+fn client_of(authorities: RootCertStore) -> Arc<ClientConfig> {
     let mut config = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")
-        .with_root_certificates(authorities_here())
+        .with_root_certificates(authorities)
         .with_no_client_auth();
     config.alpn_protocols = vec![HTTP.to_vec()];
     Arc::new(config)

@@ -14,12 +14,11 @@
 //!    compares it with the client's. Signed chunks of an `aws-chunked` body are verified later, as
 //!    they arrive. A SigV2 signature gets this far only after [`sigv2`] has verified it in constant
 //!    time.
-//! 4. `s3s` calls [`AccessCheck::admit`], which maps the operation to the rights that it needs.
-//!    [`gossip_cdn_service::auth`] decides whether the client has those rights. An operation that
-//!    needs the read right also passes its read barrier here.
+//! 4. `s3s` calls [`AccessCheck::admit`], which maps the operation to its action in a policy.
+//!    [`gossip_cdn_service::auth`] decides whether the client may do that. An operation that reads
+//!    also passes its read barrier here.
 //!
-//! Everybody may read public objects without a signature, and list them if their bucket is
-//! listable.
+//! A request without a signature gets what its bucket allows everybody.
 //!
 //! A request signed with a secret key may come from any origin, because a malicious web page cannot
 //! forge the signature. Unsigned requests, requests with a plain key (HTTP Basic or a bearer
@@ -27,15 +26,18 @@
 //! against cross-site request forgery. An open node also checks the host name, to prevent DNS
 //! rebinding.
 
+pub(crate) mod circumstances;
 pub(crate) mod login;
 pub(crate) mod sigv2;
+pub(crate) mod sts;
 
 use std::cell::OnceCell;
 use std::rc::Rc;
 
+use gossip_cdn_protocol::model::grant::policy::{Action, Circumstances};
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_schema::buckets::import::{IMPORT_HEADER, ImportHeader};
-use gossip_cdn_server::request::{Action, note};
+use gossip_cdn_server::request::{self, note};
 use gossip_cdn_service::auth::{Exposure, KnownKey, Principal, Resource};
 use gossip_cdn_service::multipart::parse_id;
 use s3s::path::S3Path;
@@ -44,16 +46,6 @@ use super::errors::{ApiError, access_error, api_error};
 use super::request::{Call, Request};
 use super::response::ReadableBy;
 use super::{Operation, conditions, parameters, xml};
-
-/// The only operations that a client without a key may call. What they ask for must also be public.
-const PUBLIC: [&str; 6] = [
-    "GetObject",
-    "HeadObject",
-    "ListObjects",
-    "ListObjectsV2",
-    "HeadBucket",
-    "GetBucketLocation",
-];
 
 /// The part of a request on which an operation needs its right.
 #[derive(Clone, Copy)]
@@ -89,6 +81,10 @@ pub(crate) struct AccessCheck {
     pub(crate) request: Rc<Request>,
     /// The access key with which the request claims to be signed. The signature may be wrong.
     named_key: OnceCell<KnownKey>,
+    /// The id of that key, with its session token if it is a temporary one.
+    key_id: OnceCell<String>,
+    /// The session token in the fields of a form.
+    pub(crate) form_token: OnceCell<String>,
     verdict: OnceCell<Verdict>,
 }
 
@@ -108,6 +104,8 @@ impl AccessCheck {
         Self {
             request: Rc::clone(request),
             named_key: OnceCell::new(),
+            key_id: OnceCell::new(),
+            form_token: OnceCell::new(),
             verdict: OnceCell::new(),
         }
     }
@@ -115,6 +113,11 @@ impl AccessCheck {
     /// Returns whether the request claims to be signed with a key that the node knows.
     pub(crate) fn has_named_key(&self) -> bool {
         self.named_key.get().is_some()
+    }
+
+    /// Returns the id under which the service knows the key of a signed request.
+    pub(crate) fn key_id(&self) -> &str {
+        self.key_id.get().map_or("", String::as_str)
     }
 
     /// Returns what the access check has decided about the response: who may cache it, and which
@@ -141,13 +144,14 @@ impl AccessCheck {
         let bucket = path.get_bucket_name();
         let key = path.get_object_key();
         let login = self.log_in(credential, operation)?;
-        let mut call = Call::new(request, login.principal);
+        let principal = login.principal.under(|| circumstances::of(request));
+        let mut call = Call::new(request, principal);
         let authorized = call.authorize(operation, bucket, key).await;
 
         // Record who may read the response before failing, because a web page that may read a
         // success may also read a refusal.
         let exposure = *authorized.as_ref().unwrap_or(&Exposure::Private);
-        let is_public = PUBLIC.contains(&operation) && exposure == Exposure::Public;
+        let is_public = exposure == Exposure::Public && is_public_read(operation);
         let readable_by = if login.is_proven || is_public || has_allowed_origin(request) {
             ReadableBy::AnyOrigin
         } else {
@@ -203,12 +207,24 @@ impl AccessCheck {
         credential: Credential<'_>,
         bucket: &str,
         key: &str,
+        field: impl Fn(&str) -> Option<String>,
     ) -> Result<Call, ApiError> {
         let login = self.log_in(credential, "PostObject")?;
-        let call = Call::new(&self.request, login.principal);
+        let principal = login.principal.under(|| Circumstances {
+            acl: field("acl").or_else(|| field("x-amz-acl")),
+            encryption: field("x-amz-server-side-encryption"),
+            ..circumstances::of(&self.request)
+        });
+        let call = Call::new(&self.request, principal);
         call.authorize("PutObject", Some(bucket), Some(key)).await?;
         Ok(call)
     }
+}
+
+/// Returns whether `operation` only reads, and can be open to everybody.
+fn is_public_read(operation: &str) -> bool {
+    Operation::named(operation)
+        .is_some_and(|Operation { action, .. }| action.is_reading() && action.is_for_strangers())
 }
 
 /// Returns whether the request comes from a page whose origin the operator has allowed.
@@ -219,20 +235,20 @@ fn has_allowed_origin(request: &Request) -> bool {
 }
 
 impl Call {
-    /// Checks that the client has a right on a resource. A write that needs the admin right is
+    /// Checks that the client may do `action` on a resource. A write that needs the admin right is
     /// noted for the audit log, even if it is refused.
     pub(super) fn check_right(
         &self,
-        right: Right,
+        action: Action,
         resource: Resource<'_>,
     ) -> Result<Exposure, ApiError> {
-        if right == Right::Admin && !self.request.http.method().is_safe() {
+        if action.right() == Right::Admin && !self.request.http.method().is_safe() {
             note(&self.request.http, |details| {
-                details.action = Some(Action::Admin);
+                details.action = Some(request::Action::Admin);
             });
         }
         self.service
-            .authorize(&self.principal, right, resource)
+            .authorize(&self.principal, action, resource)
             .map_err(access_error)
     }
 
@@ -240,7 +256,12 @@ impl Call {
     /// as the read needs (a read barrier). Returns who else may see the response.
     pub(super) async fn check_read(&self, resource: Resource<'_>) -> Result<Exposure, ApiError> {
         self.service
-            .authorize_fresh(&self.principal, &self.freshness, Right::Read, resource)
+            .authorize_fresh(
+                &self.principal,
+                &self.freshness,
+                Action::GetObject,
+                resource,
+            )
             .await
             .map_err(access_error)
     }
@@ -249,7 +270,7 @@ impl Call {
     /// An import chooses dates and version ids, so it needs the admin right.
     async fn admit_import(&self, header: &str, bucket: &str) -> Result<ImportHeader, ApiError> {
         self.service
-            .authorize_private(&self.principal, Right::Admin, Resource::Bucket(bucket))?;
+            .authorize_private(&self.principal, Action::Admin, Resource::Bucket(bucket))?;
         let import = serde_json::from_str(header).map_err(|error| {
             api_error!(InvalidArgument, "{IMPORT_HEADER} is not valid: {error}.")
         })?;
@@ -269,7 +290,7 @@ impl Call {
         for name in &self.service.settings.buckets {
             if only.is_none_or(|bucket| bucket == name) {
                 let buckets = &self.service.buckets;
-                buckets.make_if_unknown(&Principal::Admin, name).await?;
+                buckets.make_if_unknown(&Principal::ADMIN, name).await?;
             }
         }
         Ok(())
@@ -285,13 +306,17 @@ impl Call {
         key: Option<&str>,
     ) -> Result<Exposure, ApiError> {
         // Only a few operations can work without an access key, and none with a wrong one.
-        if !PUBLIC.contains(&operation) || matches!(self.principal, Principal::Rejected(_)) {
+        let supported = Operation::named(operation);
+        let is_for_strangers = supported
+            .as_ref()
+            .is_some_and(|it| it.action.is_for_strangers());
+        if !is_for_strangers || self.principal.is_rejected() {
             self.principal
                 .require_key()
                 .map_err(|denial| access_error(denial.into()))?;
         }
 
-        let Operation { right, on, .. } = Operation::named(operation)
+        let Operation { action, on, .. } = supported
             .ok_or_else(|| api_error!(NotImplemented, "This node does not support {operation}."))?;
         let owner = self.service.buckets.owner;
         let resource = match (on, bucket, key) {
@@ -326,13 +351,13 @@ impl Call {
             return Ok(exposure);
         }
         // A read first lets this node catch up, as far as the request needs.
-        if right.is_reading() {
+        if action.is_reading() {
             return self
                 .service
-                .authorize_fresh(&self.principal, &self.freshness, right, resource)
+                .authorize_fresh(&self.principal, &self.freshness, action, resource)
                 .await
                 .map_err(access_error);
         }
-        self.check_right(right, resource)
+        self.check_right(action, resource)
     }
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, LazyLock};
 use actix_web::HttpResponse;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::{Method, header};
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_runtime::gossip::caller_of;
 use gossip_cdn_schema::site::traffic::Subject;
@@ -27,13 +28,13 @@ use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::S3ServiceBuilder;
 
 use self::hooks::Hooks;
-use super::access::{AccessCheck, login, sigv2};
+use super::access::{AccessCheck, login, sigv2, sts};
 use super::errors::{ApiError, api_error, code_in};
 use super::request::Request;
 use super::response::{PublicObject, Substitute};
 use super::write::form;
 use super::xml::MAX_XML;
-use super::{caching, validation};
+use super::{caching, marks, validation};
 
 static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
     let mut config = S3Config::default();
@@ -76,6 +77,7 @@ async fn serve_unboxed(mut received: ServiceRequest) -> actix_web::Result<Servic
     let access = Rc::new(AccessCheck::new(&request));
     let response = match handle(&access).await {
         Ok(response) => response,
+        Err(error) if marks::is_for_sts(&request.http) => Response::Actix(sts::refuse(&error)),
         Err(error) => Response::S3s(error.into_response(&request).map_err(Problem::internal)?),
     };
     let response = finish(&access, response);
@@ -147,7 +149,9 @@ async fn handle(access: &Rc<AccessCheck>) -> Result<Response, ApiError> {
     }
     validation::validate(request)?;
 
-    let result = if let Some(bucket) = validation::bucket_of_form(&request.http) {
+    let result = if marks::is_for_sts(&request.http) {
+        Box::pin(sts::answer(access)).await.map(Response::Actix)
+    } else if let Some(bucket) = validation::bucket_of_form(&request.http) {
         let response = Box::pin(form::post_object(access, &bucket)).await;
         response.map(Response::Actix)
     } else {
@@ -178,6 +182,35 @@ async fn run_s3s(access: &AccessCheck, hooks: Hooks) -> Result<Response, ApiErro
     };
     let response = result.map_err(|error| Error::internal(format_args!("{error:?}")))?;
     apply_substitute(response)
+}
+
+/// Lets `s3s` verify the signature of a request whose `body` has been read, and nothing else.
+pub(crate) async fn verify_signature(
+    access: &Rc<AccessCheck>,
+    body: Bytes,
+) -> Result<(), ApiError> {
+    validation::check_time(&access.request)?;
+    let hooks = Hooks::new(access, None);
+    let request = incoming::convert(&hooks, "/".to_owned())?.map(|_| body.into());
+    let verified = two_passes::verify(new_service(&hooks), request).await;
+    match verified.map_err(|error| Error::internal(format_args!("{error:?}")))? {
+        Ok(accepted) if accepted.credentials.is_some() => Ok(()),
+        Ok(_) => Err(ApiError::wrong_signature()),
+        Err(refusal) => Err(match code_in(&refusal).as_deref() {
+            Some("SignatureDoesNotMatch") => ApiError::wrong_signature(),
+            _ if refusal.status().is_server_error() => {
+                api_error!(
+                    ServiceUnavailable,
+                    "This node cannot check the key now. Try again."
+                )
+            }
+            _ => ApiError::custom(
+                "InvalidClientTokenId",
+                http1::StatusCode::FORBIDDEN,
+                "The key or its signature is not valid.".to_owned(),
+            ),
+        }),
+    }
 }
 
 /// Returns the builder of an `s3s` service that calls `hooks`.

@@ -7,13 +7,13 @@ pub(crate) mod events;
 pub(crate) mod lifecycle;
 pub(crate) mod policy;
 
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::archive::Versioning;
 use gossip_cdn_protocol::model::object::lock::LockSettings;
 use gossip_cdn_protocol::model::object::{Acl, check_place};
 use gossip_cdn_schema::buckets::import::SOURCE_HEADER;
 use gossip_cdn_schema::headers::IGNORES_ACLS;
-use gossip_cdn_server::request::{Action, note};
+use gossip_cdn_server::request::{self, note};
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
 use gossip_cdn_service::{Error, Service};
@@ -46,7 +46,7 @@ impl Call {
         if matches!(result, Err(Error::UnknownBucket))
             && implicit_buckets.iter().any(|implicit| implicit == name)
         {
-            buckets.make_if_unknown(&Principal::Admin, name).await?;
+            buckets.make_if_unknown(&Principal::ADMIN, name).await?;
             return Ok(buckets.find(&self.freshness, name).await?);
         }
         Ok(result?)
@@ -80,7 +80,7 @@ impl Call {
     /// Marks the request for the audit log. `change` has the values that it asks for.
     pub(super) fn audit(&self, change: String) {
         note(&self.request.http, |details| {
-            details.action = Some(Action::Admin);
+            details.action = Some(request::Action::Admin);
             details.change = Some(change);
         });
     }
@@ -170,10 +170,16 @@ pub(super) async fn create_bucket(
     let is_public = call.canned_acl(&BucketConfig::default())? == Some(Acl::PublicRead);
     let has_locks = input.object_lock_enabled_for_bucket == Some(true);
     let tags = tags::of_new_bucket(call)?;
-    // Setting any of these later would need the admin right too.
-    if is_public || has_locks || tags.is_some() {
-        call.check_right(Right::Admin, Resource::Bucket(name))?;
-        call.audit(format!("public={is_public} lock={has_locks}"));
+    // Setting any of these later would need these actions too.
+    for (is_needed, action) in [
+        (is_public, Action::PutBucketAcl),
+        (has_locks, Action::PutBucketObjectLockConfiguration),
+        (tags.is_some(), Action::PutBucketTagging),
+    ] {
+        if is_needed {
+            call.check_right(action, Resource::Bucket(name))?;
+            call.audit(format!("public={is_public} lock={has_locks}"));
+        }
     }
 
     let initialize = |config: &mut BucketConfig| {
@@ -189,7 +195,7 @@ pub(super) async fn create_bucket(
         .await?;
     if !is_new {
         let config = call.bucket(name).await?.config;
-        let lacks_public_access = is_public && !config.is_public("");
+        let lacks_public_access = is_public && !config.public_prefixes(name).contains("");
         let lacks_locks = has_locks && config.lock.is_none();
         let has_other_tags = tags.is_some_and(|tags| tags != config.tags);
         if lacks_public_access || lacks_locks || has_other_tags {
@@ -217,7 +223,9 @@ pub(super) async fn head_bucket(
     // Only an admin may learn from where the bucket is imported.
     let resource = Resource::Bucket(&input.bucket);
     if let Some(import) = config.import
-        && call.service.allows(&call.principal, Right::Admin, resource)
+        && call
+            .service
+            .allows(&call.principal, Action::Admin, resource)
     {
         set_header(&mut headers, SOURCE_HEADER, &import.source);
     }

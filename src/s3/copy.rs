@@ -344,11 +344,10 @@ pub(super) async fn open_source(
     range_of: impl Fn(&Payload) -> Result<Range<u64>, ApiError>,
 ) -> Result<OpenSource, ApiError> {
     let select = |found: &Found| {
-        call.service.authorize_version(&call.principal, found)?;
         check_source_conditions(&call.request, found)?;
         range_of(&found.payload).map(|range| (range.clone(), range))
     };
-    let (found, range, opened) = call.service.read(source, select).await?;
+    let (found, range, opened) = call.service.read(&call.principal, source, select).await?;
 
     let length = range.end - range.start;
     let chunks = opened

@@ -25,6 +25,7 @@ use gossip_cdn_service::multipart::{NamedUpload, parse_id};
 use gossip_cdn_service::network::Home;
 use tokio::time::Instant;
 
+use super::access::circumstances::{FORWARDED_CLIENT, describe_client};
 use super::errors::{ApiError, api_error};
 use super::request::Call;
 use super::response::Forwarded;
@@ -173,7 +174,8 @@ async fn send(call: &Call, target: Target) -> Option<Forwarded> {
     let service = &call.service;
     let request = service
         .peers
-        .forwarded_request(service.id(), &target, call.request.http.head());
+        .forwarded_request(service.id(), &target, call.request.http.head())
+        .insert_header((FORWARDED_CLIENT, describe_client(&call.request)));
     let mut response = match request.timeout(TIMEOUT).send_body(body_of(call)).await {
         Ok(response) => response,
         Err(error) => {

@@ -20,7 +20,7 @@
 //! - `request`, `response`: what an operation gets, and what it returns.
 //! - `bridge`: the connection between actix-web and `s3s`.
 //! - `marks`, `validation`: recognising and validating requests.
-//! - `access`: signatures, access control and failed logins.
+//! - `access`: signatures, access control, failed logins, and temporary keys (STS).
 //! - `parameters`: the headers, query parameters and XML elements that each operation understands.
 //! - `xml`: XML request bodies and their digests.
 //! - `caching`: what shared caches may store.
@@ -60,7 +60,7 @@ mod xml;
 use std::time::{Duration, SystemTime};
 
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use s3s::dto::{self, Timestamp};
 use s3s::{S3Request, S3Response, S3Result};
 use send_wrapper::SendWrapper;
@@ -84,21 +84,21 @@ const REGION: &str = "gossip";
 struct Operation {
     /// Its name in S3.
     name: &'static str,
-    /// The right that it needs.
-    right: Right,
-    /// The resource on which it needs that right.
+    /// What a policy must allow.
+    action: Action,
+    /// On which resource it must allow that.
     on: On,
 }
 
-/// Declares the supported operations, each with the function that implements it and the right that
-/// it needs.
+/// Declares the supported operations, each with the function that implements it and the action that
+/// it is in a policy.
 macro_rules! operations {
     ($(
-        $module:ident::$name:ident($input:ident) -> $output:ident: $right:ident on $on:ident;
+        $module:ident::$name:ident($input:ident) -> $output:ident: $action:ident on $on:ident;
     )*) => {
-        /// The name of each operation's input type, the right that it needs, and on what.
-        const OPERATIONS: &[(&str, Right, On)] =
-            &[$((stringify!($input), Right::$right, On::$on)),*];
+        /// The name of each operation's input type, its action, and on what.
+        const OPERATIONS: &[(&str, Action, On)] =
+            &[$((stringify!($input), Action::$action, On::$on)),*];
 
         #[async_trait::async_trait]
         impl s3s::S3 for Hooks {$(
@@ -117,146 +117,146 @@ macro_rules! operations {
 
 operations! {
     buckets::list_buckets(ListBucketsInput)
-        -> ListBucketsOutput: Read on AnyBucket;
+        -> ListBucketsOutput: ListAllMyBuckets on AnyBucket;
     buckets::create_bucket(CreateBucketInput)
-        -> CreateBucketOutput: Create on PartOfBucket;
+        -> CreateBucketOutput: CreateBucket on PartOfBucket;
     buckets::head_bucket(HeadBucketInput)
-        -> HeadBucketOutput: Read on PartOfBucket;
+        -> HeadBucketOutput: HeadBucket on PartOfBucket;
     buckets::delete_bucket(DeleteBucketInput)
-        -> DeleteBucketOutput: Delete on Bucket;
+        -> DeleteBucketOutput: DeleteBucket on Bucket;
     buckets::get_bucket_location(GetBucketLocationInput)
-        -> GetBucketLocationOutput: Read on PartOfBucket;
+        -> GetBucketLocationOutput: GetBucketLocation on PartOfBucket;
 
     acl::get_bucket_acl(GetBucketAclInput)
-        -> GetBucketAclOutput: Read on Bucket;
+        -> GetBucketAclOutput: GetBucketAcl on Bucket;
     acl::put_bucket_acl(PutBucketAclInput)
-        -> PutBucketAclOutput: Admin on Bucket;
+        -> PutBucketAclOutput: PutBucketAcl on Bucket;
     acl::get_object_acl(GetObjectAclInput)
-        -> GetObjectAclOutput: Read on Object;
+        -> GetObjectAclOutput: GetObjectAcl on Object;
     acl::put_object_acl(PutObjectAclInput)
-        -> PutObjectAclOutput: Write on Object;
+        -> PutObjectAclOutput: PutObjectAcl on Object;
     acl::get_public_access_block(GetPublicAccessBlockInput)
-        -> GetPublicAccessBlockOutput: Read on Bucket;
+        -> GetPublicAccessBlockOutput: GetBucketPublicAccessBlock on Bucket;
     acl::put_public_access_block(PutPublicAccessBlockInput)
-        -> PutPublicAccessBlockOutput: Admin on Bucket;
+        -> PutPublicAccessBlockOutput: PutBucketPublicAccessBlock on Bucket;
     acl::delete_public_access_block(DeletePublicAccessBlockInput)
-        -> DeletePublicAccessBlockOutput: Admin on Bucket;
+        -> DeletePublicAccessBlockOutput: PutBucketPublicAccessBlock on Bucket;
 
     policy::get_bucket_policy(GetBucketPolicyInput)
-        -> GetBucketPolicyOutput: Read on Bucket;
+        -> GetBucketPolicyOutput: GetBucketPolicy on Bucket;
     policy::put_bucket_policy(PutBucketPolicyInput)
-        -> PutBucketPolicyOutput: Admin on Bucket;
+        -> PutBucketPolicyOutput: PutBucketPolicy on Bucket;
     policy::delete_bucket_policy(DeleteBucketPolicyInput)
-        -> DeleteBucketPolicyOutput: Admin on Bucket;
+        -> DeleteBucketPolicyOutput: DeleteBucketPolicy on Bucket;
     policy::get_bucket_policy_status(GetBucketPolicyStatusInput)
-        -> GetBucketPolicyStatusOutput: Read on Bucket;
+        -> GetBucketPolicyStatusOutput: GetBucketPolicyStatus on Bucket;
 
     cors::get_bucket_cors(GetBucketCorsInput)
-        -> GetBucketCorsOutput: Read on Bucket;
+        -> GetBucketCorsOutput: GetBucketCORS on Bucket;
     cors::put_bucket_cors(PutBucketCorsInput)
-        -> PutBucketCorsOutput: Admin on Bucket;
+        -> PutBucketCorsOutput: PutBucketCORS on Bucket;
     cors::delete_bucket_cors(DeleteBucketCorsInput)
-        -> DeleteBucketCorsOutput: Admin on Bucket;
+        -> DeleteBucketCorsOutput: PutBucketCORS on Bucket;
 
     encryption::get_bucket_encryption(GetBucketEncryptionInput)
-        -> GetBucketEncryptionOutput: Read on Bucket;
+        -> GetBucketEncryptionOutput: GetEncryptionConfiguration on Bucket;
     encryption::put_bucket_encryption(PutBucketEncryptionInput)
-        -> PutBucketEncryptionOutput: Admin on Bucket;
+        -> PutBucketEncryptionOutput: PutEncryptionConfiguration on Bucket;
     encryption::delete_bucket_encryption(DeleteBucketEncryptionInput)
-        -> DeleteBucketEncryptionOutput: Admin on Bucket;
+        -> DeleteBucketEncryptionOutput: PutEncryptionConfiguration on Bucket;
 
     lifecycle::get_bucket_lifecycle_configuration(GetBucketLifecycleConfigurationInput)
-        -> GetBucketLifecycleConfigurationOutput: Read on Bucket;
+        -> GetBucketLifecycleConfigurationOutput: GetLifecycleConfiguration on Bucket;
     lifecycle::put_bucket_lifecycle_configuration(PutBucketLifecycleConfigurationInput)
-        -> PutBucketLifecycleConfigurationOutput: Admin on Bucket;
+        -> PutBucketLifecycleConfigurationOutput: PutLifecycleConfiguration on Bucket;
     lifecycle::delete_bucket_lifecycle(DeleteBucketLifecycleInput)
-        -> DeleteBucketLifecycleOutput: Admin on Bucket;
+        -> DeleteBucketLifecycleOutput: PutLifecycleConfiguration on Bucket;
 
     events::get_bucket_notification_configuration(GetBucketNotificationConfigurationInput)
-        -> GetBucketNotificationConfigurationOutput: Read on Bucket;
+        -> GetBucketNotificationConfigurationOutput: GetBucketNotification on Bucket;
     events::put_bucket_notification_configuration(PutBucketNotificationConfigurationInput)
-        -> PutBucketNotificationConfigurationOutput: Admin on Bucket;
+        -> PutBucketNotificationConfigurationOutput: PutBucketNotification on Bucket;
 
     tags::get_bucket_tagging(GetBucketTaggingInput)
-        -> GetBucketTaggingOutput: Read on Bucket;
+        -> GetBucketTaggingOutput: GetBucketTagging on Bucket;
     tags::put_bucket_tagging(PutBucketTaggingInput)
-        -> PutBucketTaggingOutput: Admin on Bucket;
+        -> PutBucketTaggingOutput: PutBucketTagging on Bucket;
     tags::delete_bucket_tagging(DeleteBucketTaggingInput)
-        -> DeleteBucketTaggingOutput: Admin on Bucket;
+        -> DeleteBucketTaggingOutput: PutBucketTagging on Bucket;
     tags::get_object_tagging(GetObjectTaggingInput)
-        -> GetObjectTaggingOutput: GetTags on Object;
+        -> GetObjectTaggingOutput: GetObjectTagging on Object;
     tags::put_object_tagging(PutObjectTaggingInput)
-        -> PutObjectTaggingOutput: Write on Object;
+        -> PutObjectTaggingOutput: PutObjectTagging on Object;
     tags::delete_object_tagging(DeleteObjectTaggingInput)
-        -> DeleteObjectTaggingOutput: Write on Object;
+        -> DeleteObjectTaggingOutput: DeleteObjectTagging on Object;
 
     versions::get_bucket_versioning(GetBucketVersioningInput)
-        -> GetBucketVersioningOutput: Read on PartOfBucket;
+        -> GetBucketVersioningOutput: GetBucketVersioning on PartOfBucket;
     versions::put_bucket_versioning(PutBucketVersioningInput)
-        -> PutBucketVersioningOutput: Admin on Bucket;
+        -> PutBucketVersioningOutput: PutBucketVersioning on Bucket;
     versions::get_object_lock_configuration(GetObjectLockConfigurationInput)
-        -> GetObjectLockConfigurationOutput: Read on PartOfBucket;
+        -> GetObjectLockConfigurationOutput: GetBucketObjectLockConfiguration on PartOfBucket;
     versions::put_object_lock_configuration(PutObjectLockConfigurationInput)
-        -> PutObjectLockConfigurationOutput: Admin on Bucket;
+        -> PutObjectLockConfigurationOutput: PutBucketObjectLockConfiguration on Bucket;
     versions::get_object_retention(GetObjectRetentionInput)
-        -> GetObjectRetentionOutput: Read on Object;
+        -> GetObjectRetentionOutput: GetObjectRetention on Object;
     versions::put_object_retention(PutObjectRetentionInput)
-        -> PutObjectRetentionOutput: Lock on Object;
+        -> PutObjectRetentionOutput: PutObjectRetention on Object;
     versions::get_object_legal_hold(GetObjectLegalHoldInput)
-        -> GetObjectLegalHoldOutput: Read on Object;
+        -> GetObjectLegalHoldOutput: GetObjectLegalHold on Object;
     versions::put_object_legal_hold(PutObjectLegalHoldInput)
-        -> PutObjectLegalHoldOutput: Lock on Object;
+        -> PutObjectLegalHoldOutput: PutObjectLegalHold on Object;
 
     list::list_objects(ListObjectsInput)
-        -> ListObjectsOutput: List on Listing;
+        -> ListObjectsOutput: ListBucket on Listing;
     list::list_objects_v2(ListObjectsV2Input)
-        -> ListObjectsV2Output: List on Listing;
+        -> ListObjectsV2Output: ListBucket on Listing;
     list::list_object_versions(ListObjectVersionsInput)
-        -> ListObjectVersionsOutput: List on Listing;
+        -> ListObjectVersionsOutput: ListBucketVersions on Listing;
     list::list_multipart_uploads(ListMultipartUploadsInput)
-        -> ListMultipartUploadsOutput: Create on Listing;
+        -> ListMultipartUploadsOutput: ListBucketMultipartUploads on Listing;
 
     read::get_object(GetObjectInput)
-        -> GetObjectOutput: Read on Object;
+        -> GetObjectOutput: GetObject on Object;
     read::head_object(HeadObjectInput)
-        -> HeadObjectOutput: Read on Object;
+        -> HeadObjectOutput: GetObject on Object;
     read::get_object_attributes(GetObjectAttributesInput)
-        -> GetObjectAttributesOutput: Read on Object;
+        -> GetObjectAttributesOutput: GetObjectAttributes on Object;
 
     write::put_object(PutObjectInput)
-        -> PutObjectOutput: Create on Object;
+        -> PutObjectOutput: CreateObject on Object;
 
     copy::copy_object(CopyObjectInput)
-        -> CopyObjectOutput: Create on Object;
+        -> CopyObjectOutput: CreateObject on Object;
 
     delete::delete_object(DeleteObjectInput)
-        -> DeleteObjectOutput: Delete on Object;
+        -> DeleteObjectOutput: DeleteObject on Object;
     delete::delete_objects(DeleteObjectsInput)
-        -> DeleteObjectsOutput: Delete on PartOfBucket;
+        -> DeleteObjectsOutput: DeleteObject on PartOfBucket;
 
     multipart::create_multipart_upload(CreateMultipartUploadInput)
-        -> CreateMultipartUploadOutput: Create on Object;
+        -> CreateMultipartUploadOutput: CreateObject on Object;
     multipart::upload_part(UploadPartInput)
-        -> UploadPartOutput: Create on Object;
+        -> UploadPartOutput: CreateObject on Object;
     multipart::upload_part_copy(UploadPartCopyInput)
-        -> UploadPartCopyOutput: Create on Object;
+        -> UploadPartCopyOutput: CreateObject on Object;
     multipart::list_parts(ListPartsInput)
-        -> ListPartsOutput: Create on Object;
+        -> ListPartsOutput: ListMultipartUploadParts on Object;
     multipart::abort_multipart_upload(AbortMultipartUploadInput)
-        -> AbortMultipartUploadOutput: Create on Object;
+        -> AbortMultipartUploadOutput: AbortOwnUpload on Object;
 
     completion::complete_multipart_upload(CompleteMultipartUploadInput)
-        -> CompleteMultipartUploadOutput: Create on Object;
+        -> CompleteMultipartUploadOutput: CreateObject on Object;
 }
 
 impl Operation {
     /// Returns the operation with that name in S3, or `None` if the node does not support it.
     fn named(wanted_name: &str) -> Option<Self> {
-        for &(input_type, right, on) in OPERATIONS {
+        for &(input_type, action, on) in OPERATIONS {
             if let Some(name) = input_type.strip_suffix("Input")
                 && name == wanted_name
             {
-                return Some(Self { name, right, on });
+                return Some(Self { name, action, on });
             }
         }
         None

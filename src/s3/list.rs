@@ -7,11 +7,9 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use gossip_cdn_protocol::model::blocks::upload::Upload;
-use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::{ContentHash, WallTime};
 use gossip_cdn_schema::headers::entity_tag;
-use gossip_cdn_service::auth::Resource;
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto;
@@ -128,15 +126,6 @@ impl Listing {
             return None;
         }
         Some(self.encode(&self.delimiter))
-    }
-
-    /// Checks that the client's own rights allow it to list the prefix. A public bucket is not
-    /// enough.
-    fn check_list_right(&self, call: &Call, bucket: &str) -> Result<(), ApiError> {
-        let resource = Resource::Listing(call.service.buckets.owner, bucket, &self.prefix);
-        call.service
-            .authorize_private(&call.principal, Right::List, resource)?;
-        Ok(())
     }
 
     /// Converts an object into an entry of ListObjects or ListObjectsV2.
@@ -312,7 +301,6 @@ pub(super) async fn list_object_versions(
     input: dto::ListObjectVersionsInput,
 ) -> OperationResult<dto::ListObjectVersionsOutput> {
     let listing = Listing::new(call, &input.bucket, input.max_keys).await?;
-    listing.check_list_right(call, &input.bucket)?;
     let key_marker = input.key_marker.unwrap_or_default();
     let id_marker = input.version_id_marker.unwrap_or_default();
     let after_id = parse_version_id_marker(&key_marker, &id_marker)?;
@@ -375,13 +363,6 @@ pub(super) async fn list_multipart_uploads(
     input: dto::ListMultipartUploadsInput,
 ) -> OperationResult<dto::ListMultipartUploadsOutput> {
     let listing = Listing::new(call, &input.bucket, input.max_uploads).await?;
-    // An access key that may only write objects, like MinIO's `writeonly`, must not see what others
-    // upload. So such a key also needs the list right.
-    if let Some(key) = call.principal.issued_key()
-        && !key.scope.allows_creating(&input.bucket)
-    {
-        listing.check_list_right(call, &input.bucket)?;
-    }
     let uploads = call
         .service
         .multipart

@@ -58,17 +58,17 @@ pub(super) fn bucket_in_host(request: &HttpRequest) -> Option<String> {
     guards.hosts.subdomain(host)
 }
 
-/// Returns whether a request is for an AWS service such as STS or IAM. Tools post those as
-/// URL-encoded forms to the root of the S3 endpoint.
-pub(super) fn is_for_other_service(request: &HttpRequest) -> bool {
+/// Returns whether a request is for STS, or for another service of AWS such as IAM. Tools post
+/// those to the root of the S3 endpoint, with an `Action` in a form or in the query.
+pub(super) fn is_for_sts(request: &HttpRequest) -> bool {
     if request.method() != Method::POST || request.path() != "/" {
         return false;
     }
-    let Some(media_type) = request.headers().get(header::CONTENT_TYPE) else {
-        return false;
-    };
-    let is_url_encoded = media_type
-        .as_bytes()
-        .starts_with(b"application/x-www-form-urlencoded");
-    is_url_encoded && bucket_in_host(request).is_none()
+    let media_type = request.headers().get(header::CONTENT_TYPE);
+    let is_url_encoded = media_type.is_some_and(|media_type| {
+        let media_type = media_type.as_bytes();
+        media_type.starts_with(b"application/x-www-form-urlencoded")
+    });
+    let has_action = parameters(request).any(|(name, _)| name == "Action");
+    (is_url_encoded || has_action) && bucket_in_host(request).is_none()
 }

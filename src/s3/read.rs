@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use gossip_cdn_protocol::Payload;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::checksum::Checksum;
 use gossip_cdn_protocol::model::object::parts::Part;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
@@ -84,14 +84,18 @@ pub(super) async fn find_readable(
 }
 
 /// Returns the metadata of the version of a key with that id, or of the current version if there is
-/// no id. Fails unless the client may read it.
+/// no id. Fails unless the client may do `action` on it.
 pub(super) async fn find_object(
     call: &Call,
+    action: Action,
     bucket: &str,
     key: &str,
     version_id: Option<&str>,
 ) -> Result<Object, ApiError> {
-    let found = find_readable(call, bucket, key, version_id).await?;
+    let found = find(call, bucket, key, version_id).await?;
+    call.service
+        .authorize_reading(&call.principal, action, &found)
+        .map_err(access_error)?;
     found.payload.object().cloned().ok_or_else(ApiError::no_key)
 }
 
@@ -137,8 +141,8 @@ async fn find_current(call: &Call, bucket: &str, key: &str) -> Result<Found, Api
     Err(ApiError::no_key().with_headers(delete_marker_headers(marker)))
 }
 
-/// Finds the version of a key with that id. Fails if it is a delete marker. The client needs the
-/// read right, unless the bucket's policy makes the key's versions public.
+/// Finds the version of a key with that id. Fails if it is a delete marker. The client needs
+/// `s3:GetObjectVersion`.
 async fn find_version(
     call: &Call,
     bucket: &str,
@@ -152,12 +156,10 @@ async fn find_version(
         return find_current(call, bucket, key).await;
     }
 
-    if !config.has_public_versions(key) {
-        let resource = Resource::Object(service.buckets.owner, bucket, key);
-        service
-            .authorize_private(&call.principal, Right::Read, resource)
-            .map_err(access_error)?;
-    }
+    let resource = Resource::Object(service.buckets.owner, bucket, key);
+    service
+        .authorize(&call.principal, Action::GetObjectVersion, resource)
+        .map_err(access_error)?;
     service
         .find_version(bucket, key, id)?
         .ok_or_else(|| delete_marker_error(id))
@@ -195,11 +197,8 @@ struct VersionInfo {
 }
 
 impl VersionInfo {
-    /// Checks that the client may read a version, and describes it.
-    fn of_readable(call: &Call, found: &Found) -> Result<Self, ApiError> {
-        call.service
-            .authorize_version(&call.principal, found)
-            .map_err(access_error)?;
+    /// Describes a version that the client may read.
+    fn of(call: &Call, found: &Found) -> Result<Self, ApiError> {
         let Some(object) = found.payload.object() else {
             return Ok(Self::default());
         };
@@ -393,7 +392,7 @@ enum Unopened {
 
 impl From<Error> for Unopened {
     fn from(error: Error) -> Self {
-        Self::Error(error.into())
+        Self::Error(access_error(error))
     }
 }
 
@@ -409,13 +408,13 @@ pub(super) async fn get_object(
     // The response describes the last version that was selected.
     let last_version = RefCell::new(VersionInfo::default());
     let select_from = |found: &Found| {
-        last_version.replace(VersionInfo::of_readable(call, found).map_err(Unopened::Error)?);
+        last_version.replace(VersionInfo::of(call, found).map_err(Unopened::Error)?);
         match select(call, found, input.range, input.part_number).map_err(Unopened::Error)? {
             Selection::Content(content) => Ok((content.range.clone(), content)),
             Selection::NotModified(headers) => Err(Unopened::NotModified(headers)),
         }
     };
-    let result = match call.service.read(found, select_from).await {
+    let result = match call.service.read(&call.principal, found, select_from).await {
         Ok((_, content, opened)) => Ok(download(call, content, opened)),
         Err(Unopened::NotModified(headers)) => Ok(not_modified(headers)),
         Err(Unopened::Error(error)) => Err(error),
@@ -451,8 +450,8 @@ pub(super) async fn head_object(
     input: dto::HeadObjectInput,
 ) -> OperationResult<dto::HeadObjectOutput> {
     encryption::check_read(&call.request)?;
-    let found = find(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
-    let version = VersionInfo::of_readable(call, &found)?;
+    let found = find_readable(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let version = VersionInfo::of(call, &found)?;
 
     let selection = select(call, &found, input.range, input.part_number);
     let result = selection.map(|selection| match selection {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::object::edit::Annotation;
 use s3s::xml::{DeResult, Deserializer};
@@ -123,7 +124,14 @@ pub(super) async fn get_object_tagging(
     call: &Call,
     input: dto::GetObjectTaggingInput,
 ) -> OperationResult<dto::GetObjectTaggingOutput> {
-    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let object = find_object(
+        call,
+        policy::Action::GetObjectTagging,
+        &input.bucket,
+        &input.key,
+        input.version_id.as_deref(),
+    )
+    .await?;
     // A version id is derived from `written`, the timestamp of the upload. An object that does not
     // store it gets no id in the response.
     let version_id = object

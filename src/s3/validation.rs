@@ -16,7 +16,7 @@ use gossip_cdn_server::request::authorization::credential;
 use gossip_cdn_service::Error;
 
 use super::errors::{ApiError, api_error};
-use super::marks::{bucket_in_host, has_s3_marks, is_for_other_service, parameters};
+use super::marks::{bucket_in_host, has_s3_marks, is_for_sts, parameters};
 use super::parameters::table::has_query_word;
 use super::request::Request;
 use super::whole_seconds;
@@ -37,7 +37,9 @@ const PRESIGNED_V2: [&str; 5] = [
 
 /// Returns whether an S3 client has sent the request, or a browser that is about to send one.
 pub fn is_s3(request: &HttpRequest) -> bool {
-    has_s3_marks(request)
+    // SDKs send their usual headers to the container endpoint too.
+    (has_s3_marks(request) && request.path() != "/-/credentials")
+        || is_for_sts(request)
         || bucket_in_host(request).is_some()
         || bucket_of_form(request).is_some()
         || writes_subresource(request)
@@ -106,12 +108,6 @@ pub fn may_be_forwarded(request: &HttpRequest) -> bool {
 
 /// Refuses ambiguous requests, and signatures that do not cover enough.
 pub(super) fn validate(request: &Request) -> Result<(), ApiError> {
-    if is_for_other_service(&request.http) {
-        return Err(api_error!(
-            NotImplemented,
-            "This node serves S3, but not STS or IAM. Issue keys with gossip-cdn key create."
-        ));
-    }
     check_headers(request)?;
     check_query(request)?;
     if is_form(&request.http) {
@@ -226,7 +222,7 @@ fn is_presigned_v4(request: &Request) -> bool {
 
 /// Returns whether `s3s` may take the `Authorization` header for a SigV4 signature. The name of the
 /// algorithm does not decide that, because the signature does not cover it.
-fn has_v4_authorization(request: &Request) -> bool {
+pub(super) fn has_v4_authorization(request: &Request) -> bool {
     request
         .header("authorization")
         .is_some_and(|text| !text.starts_with("AWS ") && text.contains("SignedHeaders="))

@@ -4,8 +4,9 @@
 use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::Condition;
+use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::archive::Versioning;
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_protocol::model::object::edit::{Annotation, EditKind};
 use gossip_cdn_protocol::model::object::import::Imported;
 use gossip_cdn_protocol::model::object::lock::{
     DefaultRetention, LockMode, LockSettings, Period, Retention,
@@ -40,7 +41,7 @@ impl Call {
         &self,
         bucket: &Bucket,
         key: &str,
-        action: Action,
+        action: EditKind,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
         let bypasses_governance = self
@@ -69,7 +70,7 @@ impl Call {
         annotation: Annotation,
     ) -> OperationResult<T> {
         let options = write_options(self, Condition::default());
-        let action = Action::Annotate {
+        let action = EditKind::Annotate {
             version,
             annotation,
         };
@@ -393,7 +394,14 @@ pub(super) async fn get_object_retention(
     input: dto::GetObjectRetentionInput,
 ) -> OperationResult<dto::GetObjectRetentionOutput> {
     call.bucket_with_locks(&input.bucket).await?;
-    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let object = find_object(
+        call,
+        policy::Action::GetObjectRetention,
+        &input.bucket,
+        &input.key,
+        input.version_id.as_deref(),
+    )
+    .await?;
     let Retention { mode, until } = object.retention.ok_or_else(no_lock)?;
 
     let retain_until_date =
@@ -429,7 +437,14 @@ pub(super) async fn get_object_legal_hold(
     input: dto::GetObjectLegalHoldInput,
 ) -> OperationResult<dto::GetObjectLegalHoldOutput> {
     call.bucket_with_locks(&input.bucket).await?;
-    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let object = find_object(
+        call,
+        policy::Action::GetObjectLegalHold,
+        &input.bucket,
+        &input.key,
+        input.version_id.as_deref(),
+    )
+    .await?;
     let is_on = object.legal_hold.ok_or_else(no_lock)?;
 
     let status = Some(dto::ObjectLockLegalHoldStatus::from_static(hold_status(

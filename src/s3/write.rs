@@ -224,7 +224,7 @@ pub(super) async fn write_version(
     options: WriteOptions,
 ) -> Result<Written, Error> {
     let bucket = if call.service.settings.buckets.contains(&new.object.bucket) {
-        RequiredBucket::CreatedBy(Principal::Admin)
+        RequiredBucket::CreatedBy(Principal::ADMIN)
     } else {
         RequiredBucket::Existing
     };

@@ -4,6 +4,9 @@ use gossip_cdn_model::grant::Secret;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+/// How the id of a temporary key begins.
+pub const TEMPORARY_PREFIX: &str = "GTMP";
+
 /// The access key to issue.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -13,8 +16,13 @@ pub struct AccessKeyRequest {
     pub name: String,
     /// The key's permissions, each as `RIGHTS`, `RIGHTS:BUCKET` or `RIGHTS:BUCKET/PREFIX`. RIGHTS
     /// is a comma-separated list of read, get, list, write, create, delete, destroy, lock, metrics
-    /// and admin.
+    /// and admin. `policy:NAME` names a policy, and `limit:NAME` one that must allow each request
+    /// too.
+    #[serde(default)]
     pub may: Vec<String>,
+    /// The names of policies that the key has besides.
+    #[serde(default)]
+    pub policies: Vec<String>,
     /// For how many seconds the key is valid. By default, it is valid until it is revoked.
     pub seconds: Option<u64>,
     /// When the key expires, in RFC 3339 and UTC, instead of `seconds`.
@@ -89,9 +97,9 @@ pub struct CallerResponse {
     pub kind: CallerKind,
     /// The name of an issued key, or null if it has none.
     pub name: Option<String>,
-    /// The key's id, or null on an open node.
+    /// The id of the key or of its parent, or `PROVIDER:SUBJECT`; null on an open node.
     pub id: Option<String>,
-    /// The key's permissions.
+    /// The key's permissions. For a key with policies or roles, they are an approximation.
     pub may: Vec<String>,
 }
 
@@ -105,8 +113,56 @@ pub enum CallerKind {
     Root,
     /// An issued key.
     Issued,
+    /// The session of a person or a workload with roles.
+    Role,
     /// None, because the node needs no key.
     Open,
+}
+
+/// The policy to set.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PolicyRequest {
+    /// The policy, as a text in the JSON of AWS.
+    pub document: String,
+    /// Whether to fail instead of replacing another policy of that name.
+    #[serde(default)]
+    pub keep: bool,
+}
+
+/// Whether a key may do something, and why.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ExplanationResponse {
+    /// The answer.
+    pub verdict: Verdict,
+    /// What decides it, such as `statement 2 of the policy homes`.
+    pub reason: String,
+}
+
+/// Whether a key may do something.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Verdict {
+    /// It may.
+    Allowed,
+    /// That depends on a condition, on a variable, or on the object in a folder.
+    Depends,
+    /// It may not.
+    Refused,
+}
+
+/// A temporary key, as the container endpoint of AWS gives it.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "PascalCase")]
+pub struct CredentialsResponse {
+    /// The key's id.
+    pub access_key_id: String,
+    /// The key's secret.
+    pub secret_access_key: String,
+    /// The session token. The HTTP API takes `ID/TOKEN` as the id.
+    pub token: String,
+    /// When the key expires, in whole seconds.
+    pub expiration: String,
 }
 
 /// The key of a session. It is sent like any other key.

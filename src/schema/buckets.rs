@@ -37,12 +37,14 @@ pub struct BucketResponse {
     pub created: String,
     /// The bucket's consistency mode.
     pub consistency: Consistency,
-    /// Whether everybody may read all objects in the bucket.
+    /// Whether everybody may read all objects in the bucket. Its policy may make exceptions.
     pub public: bool,
     /// The key prefixes under which everybody may read, if the bucket is not public as a whole.
     pub public_prefixes: Vec<String>,
     /// Whether everybody may also list the public objects, and download them as a zip archive.
     pub listable: bool,
+    /// Whether its policy lets everybody upload or delete.
+    pub public_writes: bool,
     /// Whether a key that may upload may also make its objects public.
     pub public_uploads: bool,
     /// Whether the ACL of an S3 upload is accepted and has no effect, as at MinIO.

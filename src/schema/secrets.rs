@@ -19,7 +19,7 @@ pub struct NodeSecret {
 const STORE: &[&str] = &["store.redb", "journal"];
 
 /// All secrets of a node.
-pub const SECRETS: [NodeSecret; 11] = [
+pub const SECRETS: [NodeSecret; 12] = [
     NodeSecret {
         name: "the node's own key, which signs its shared links",
         files: STORE,
@@ -65,6 +65,11 @@ pub const SECRETS: [NodeSecret; 11] = [
         name: "the request headers and the password hashes of sites",
         files: STORE,
         remedy: Some("likewise set new ones, also at the origins"),
+    },
+    NodeSecret {
+        name: "the client secrets of identity providers",
+        files: STORE,
+        remedy: Some("likewise set new ones, also at the providers"),
     },
     NodeSecret {
         name: "the root key",

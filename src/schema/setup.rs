@@ -10,7 +10,7 @@ use gossip_cdn_model::bucket::events::EventRule;
 use gossip_cdn_model::bucket::lifecycle::Rule;
 use gossip_cdn_model::bucket::site::SiteSettings;
 use gossip_cdn_model::grant::Secret;
-use gossip_cdn_model::grant::scope::KeyScope;
+use gossip_cdn_model::grant::identity::Provider;
 use gossip_cdn_model::object::Tags;
 use gossip_cdn_model::object::archive::Versioning;
 use gossip_cdn_model::object::lock::LockSettings;
@@ -42,6 +42,17 @@ pub struct Setup {
     #[schema(value_type = Object)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub buckets: BTreeMap<String, BucketSetup>,
+    /// The policies that keys and roles can name, each in the JSON of AWS.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub policies: BTreeMap<String, String>,
+    /// The identity providers.
+    #[schema(value_type = Object)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub providers: BTreeMap<String, Provider>,
+    /// The roles that the users of these providers get.
+    #[schema(value_type = Object)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub roles: BTreeMap<String, RoleSetup>,
     /// The access keys, by their ids.
     #[schema(value_type = Object)]
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -127,11 +138,32 @@ pub struct KeySetup {
     /// Its secret. A key that exists can keep the one that it has.
     pub secret: Option<Secret>,
     /// Its permissions.
-    pub may: KeyScope,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub may: Vec<String>,
+    /// The names of its policies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<String>,
     /// When it expires, in RFC 3339 and UTC.
     pub until: Option<String>,
     /// How many bytes it may upload in total, such as `10GiB`.
     pub bytes: Option<String>,
+}
+
+/// The rights that some users of an identity provider get.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RoleSetup {
+    /// The name of the provider.
+    pub provider: String,
+    /// Each of these claims must have that value, or be a list that has it.
+    #[serde(default)]
+    pub claims: BTreeMap<String, String>,
+    /// Its permissions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub may: Vec<String>,
+    /// The names of its policies.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub policies: Vec<String>,
 }
 
 /// The difference between a network and a setup.

@@ -109,6 +109,10 @@ impl Hosts {
     }
 }
 
+/// Marks a request to the API under a host name that its operator has not declared.
+#[derive(Debug, Clone, Copy)]
+pub struct UndeclaredName;
+
 /// Returns the 421 that refuses a request because of its host name.
 pub fn misdirected(detail: String) -> Problem {
     Problem::new(StatusCode::MISDIRECTED_REQUEST, "host", detail)

@@ -25,7 +25,7 @@ use gossip_cdn_store::Store;
 use tokio::sync::OnceCell;
 
 use crate::Error;
-use crate::auth::{Principal, Resource};
+use crate::auth::{Identity, Principal, Resource};
 
 /// How long a read without credentials waits for a barrier. A guess: more than a round trip between
 /// continents.
@@ -55,7 +55,10 @@ enum Level {
 impl Freshness {
     /// Returns the freshness that a client gets unless it asks for less.
     pub fn of(principal: &Principal) -> Self {
-        if matches!(principal, Principal::Anonymous | Principal::Rejected(_)) {
+        if matches!(
+            principal.identity,
+            Identity::Anonymous | Identity::Rejected(_)
+        ) {
             Self::anonymous()
         } else {
             Self::latest()

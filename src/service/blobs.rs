@@ -34,6 +34,7 @@ use prometheus_client::metrics::counter::Counter;
 pub use self::put::{Arrived, Shape};
 pub(crate) use self::recent::RecentUploads;
 pub use self::write::WriteOptions;
+use crate::auth::Authorizer;
 use crate::barriers::Barriers;
 use crate::encryption::Encryption;
 use crate::quota::Quotas;
@@ -49,6 +50,7 @@ pub struct Blobs {
     /// The slots of the uploads that `queue` has admitted.
     pub(crate) uploads: Pool,
     queue: WriteQueue,
+    pub(crate) authorizer: Authorizer,
     pub(crate) barriers: Barriers,
     pub(crate) encryption: Encryption,
     undecided: names::UndecidedRequests,
@@ -99,6 +101,7 @@ impl Blobs {
             quotas: Quotas::new(store.clone(), driver.clone(), barriers.clone()),
             blocks: Blocks::new(store.clone(), driver.clone(), tasks.clone()),
             encryption: Encryption::new(store.clone(), driver.clone()),
+            authorizer: Authorizer::new(store.clone(), driver.clone()),
             barriers,
             store,
             driver,

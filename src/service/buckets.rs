@@ -28,7 +28,7 @@ use gossip_cdn_platform::clock;
 pub use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::{BucketSettings, Incarnation, MAX_CONFIG, MAX_LIFECYCLE};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
-use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
+use gossip_cdn_protocol::model::grant::policy::{Action, Policy};
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
@@ -40,7 +40,7 @@ pub(crate) use self::config::check_public_name;
 use self::config::{check_change, initial_config};
 pub use self::objects::RequiredBucket;
 use crate::admin::access_logs;
-use crate::auth::{Denial, Principal, Resource};
+use crate::auth::{Authorizer, Denial, Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::{Blobs, WriteOptions};
 use crate::{Error, Service};
@@ -67,7 +67,7 @@ enum SettingsEdit {
 pub struct Buckets {
     store: Store,
     /// Shared, because every upload clones this value for its task.
-    blobs: Arc<Blobs>,
+    pub(crate) blobs: Arc<Blobs>,
     /// The owner of these buckets.
     pub owner: OwnerId,
 }
@@ -138,14 +138,25 @@ impl Service {
         limit: usize,
     ) -> Result<Vec<Bucket>, Error> {
         principal.require_key()?;
-        // No permission names the empty bucket, so this check succeeds only for a key that covers
-        // all buckets.
-        let covers_all_buckets = principal.check(Right::Read, Resource::PartOf("")).is_ok();
-        let read = || match principal.issued_key() {
-            Some(key) if !covers_all_buckets => {
-                self.buckets.list_in_scope(&key.scope, prefix, after, limit)
+        // No bucket has the empty name, and `arn:aws:s3:::*` matches it.
+        self.authorize_unless_denied(principal, Action::ListAllMyBuckets, Resource::Bucket(""))?;
+        let patterns = self.bucket_patterns(principal)?;
+        let is_used = |bucket: &Bucket| {
+            let part = Resource::PartOf(&bucket.name);
+            self.authorize_private(principal, Action::HeadBucket, part)
+                .is_ok()
+        };
+        let read = || {
+            let mut by_name = BTreeMap::new();
+            for pattern in &patterns {
+                for bucket in self
+                    .buckets
+                    .list_matching(pattern, prefix, after, limit, &is_used)?
+                {
+                    by_name.insert(bucket.name.clone(), bucket);
+                }
             }
-            Some(_) | None => self.buckets.list_visible(prefix, after, limit),
+            Ok(by_name.into_values().take(limit).collect())
         };
         // `None` means a list of buckets, and not of the keys in one.
         self.barriers.list(freshness, None, read).await
@@ -247,6 +258,17 @@ impl Buckets {
         after: &str,
         limit: usize,
     ) -> Result<Vec<Bucket>, StoreError> {
+        self.list_where(prefix, after, limit, &|_| true)
+    }
+
+    /// Lists those buckets of [`Self::list_visible`] that `keep` accepts.
+    fn list_where(
+        &self,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+        keep: &dyn Fn(&Bucket) -> bool,
+    ) -> Result<Vec<Bucket>, StoreError> {
         let mut visible = Vec::new();
         let mut after = after.to_owned();
         while visible.len() < limit {
@@ -254,7 +276,7 @@ impl Buckets {
             let Some(last) = page.last() else { break };
             after.clone_from(&last.name);
             for bucket in page {
-                if !self.is_only_cache(&bucket)? {
+                if keep(&bucket) && !self.is_only_cache(&bucket)? {
                     visible.push(bucket);
                 }
             }
@@ -262,24 +284,7 @@ impl Buckets {
         Ok(visible)
     }
 
-    /// Lists those buckets of [`Self::list_visible`] that the permissions in `scope` name.
-    fn list_in_scope(
-        &self,
-        scope: &KeyScope,
-        prefix: &str,
-        after: &str,
-        limit: usize,
-    ) -> Result<Vec<Bucket>, StoreError> {
-        let mut by_name = BTreeMap::new();
-        for pattern in scope.buckets() {
-            for bucket in self.list_matching(pattern, prefix, after, limit)? {
-                by_name.insert(bucket.name.clone(), bucket);
-            }
-        }
-        Ok(by_name.into_values().take(limit).collect())
-    }
-
-    /// Lists those buckets of [`Self::list_visible`] that match `pattern`, which is the name of a
+    /// Lists those buckets of [`Self::list_where`] that match `pattern`, which is the name of a
     /// bucket, or the beginning of a name followed by `*`.
     fn list_matching(
         &self,
@@ -287,13 +292,14 @@ impl Buckets {
         prefix: &str,
         after: &str,
         limit: usize,
+        keep: &dyn Fn(&Bucket) -> bool,
     ) -> Result<Vec<Bucket>, StoreError> {
         if let Some(pattern_prefix) = pattern.strip_suffix('*') {
             // A name must begin with both prefixes, so the longer one decides.
             return if pattern_prefix.starts_with(prefix) {
-                self.list_visible(pattern_prefix, after, limit)
+                self.list_where(pattern_prefix, after, limit, keep)
             } else if prefix.starts_with(pattern_prefix) {
-                self.list_visible(prefix, after, limit)
+                self.list_where(prefix, after, limit, keep)
             } else {
                 Ok(Vec::new())
             };
@@ -302,6 +308,7 @@ impl Buckets {
         let is_in_range = pattern.starts_with(prefix) && pattern > after;
         if is_in_range
             && let Some(bucket) = self.bucket(pattern)?
+            && keep(&bucket)
             && !self.is_only_cache(&bucket)?
         {
             return Ok(vec![bucket]);
@@ -395,7 +402,7 @@ impl Buckets {
             return Ok(false);
         }
 
-        check_may_create(author, name)?;
+        check_may_create(&self.blobs.authorizer, author, name)?;
         let cost = RECORD_OVERHEAD + name.len() as u64;
         self.blobs.quotas.charge(author, cost).await?;
         self.write_first_settings(name, change).await
@@ -510,6 +517,11 @@ impl Buckets {
         if config.encryption == Some(true) {
             self.blobs.encryption.check_available()?;
         }
+        let is_open = self.store.identity().node_credentials.is_none();
+        if is_open && config.policy.as_ref().is_some_and(Policy::has_deny) {
+            let why = "This node is open and allows everything, so it cannot enforce a Deny.";
+            return Err(Error::BucketState(why.to_owned()));
+        }
         access_logs::check_settings(&self.owner_settings()?, name, &config)?;
 
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
@@ -561,9 +573,14 @@ impl Buckets {
     /// the admin right, and no access log may depend on them.
     fn check_loss_of_settings(&self, author: &Principal, bucket: &Bucket) -> Result<(), Error> {
         let defaults = BucketConfig::default();
-        let is_admin = author
-            .check(Right::Admin, Resource::Bucket(&bucket.name))
-            .is_ok();
+        // No action of S3 changes a quota.
+        let action = if bucket.config.has_quota() {
+            Action::Admin
+        } else {
+            Action::PutBucketPolicy
+        };
+        let whole = Resource::Bucket(&bucket.name);
+        let is_admin = self.blobs.authorizer.permits(author, action, whole)?;
         if bucket.config != defaults && !is_admin {
             return Err(Denial::HasSettings.into());
         }
@@ -620,7 +637,7 @@ impl Buckets {
                 ..WriteOptions::default()
             };
             let write = options.write(Some(blob), change);
-            match self.blobs.write(&Principal::Admin, write, None).await {
+            match self.blobs.write(&Principal::ADMIN, write, None).await {
                 Ok(_) => {
                     self.blobs.make_visible(blob).await;
                     return Ok(true);
@@ -646,19 +663,15 @@ fn settings_record(store: &Store, owner: OwnerId, bucket: &str) -> Result<Record
 }
 
 /// Checks that the author may create a bucket of that name.
-fn check_may_create(author: &Principal, name: &str) -> Result<(), Denial> {
-    if let Some(key) = author.issued_key()
-        && !key.scope.allows_creating(name)
-    {
-        return Err(Denial::Lacks(Right::Create));
-    }
+fn check_may_create(authorizer: &Authorizer, author: &Principal, name: &str) -> Result<(), Error> {
+    let bucket = Resource::Bucket(name);
+    authorizer.check_own(author, Action::CreateBucket, bucket)?;
     // A permission that names a host may be meant only for purging that host's cache.
-    if is_host_name(name) {
-        let may_create_any = author.check(Right::Create, Resource::Node).is_ok();
-        let is_admin = author.check(Right::Admin, Resource::Bucket(name)).is_ok();
-        if !may_create_any && !is_admin {
-            return Err(Denial::HostNameBucket);
-        }
+    if is_host_name(name)
+        && !authorizer.permits(author, Action::CreateBlob, Resource::Node)?
+        && !authorizer.permits(author, Action::PutBucketAcl, bucket)?
+    {
+        return Err(Denial::HostNameBucket.into());
     }
     Ok(())
 }
@@ -691,7 +704,7 @@ fn explain_mode_change(error: Error) -> Error {
 fn explain_invalid_settings(error: ObjectError) -> Error {
     let why = if error == ObjectError::SettingsTooLarge {
         format!(
-            "The settings of a bucket, with its policy and its site, must fit into {MAX_CONFIG} \
+            "The settings of a bucket, with its site, must fit into {MAX_CONFIG} \
              bytes, and its lifecycle rules into {MAX_LIFECYCLE}."
         )
     } else {

@@ -60,6 +60,8 @@ pub enum Error {
     UnknownUpload,
     /// Something else does not exist. Has the code of the error, and a sentence.
     NotFound(&'static str, String),
+    /// An identity provider's user is refused. It has a code and an explanation.
+    Forbidden(&'static str, String),
     /// The blob was deleted by that version.
     Deleted(VersionId),
     /// The bucket still has objects.
@@ -286,6 +288,7 @@ impl Error {
                  bucket or its node."
                     .into(),
             ),
+            Self::Forbidden(code, why) => (ErrorKind::Forbidden, *code, why.clone()),
             Self::NotFound(code, what) => (ErrorKind::NotFound, *code, what.clone()),
             Self::Deleted(version) => (
                 ErrorKind::Deleted(*version),

@@ -26,7 +26,7 @@ use gossip_cdn_protocol::io::Write;
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::blocks::upload::{ClientPart, Digests, Upload, UploadPart};
 use gossip_cdn_protocol::model::condition::Change;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::checksum::{Algorithm, ChecksumType};
 use gossip_cdn_protocol::model::object::upload_id::UploadId;
@@ -104,19 +104,6 @@ pub fn parse_id(text: &str) -> Result<UploadId, Error> {
     text.parse().map_err(|_| Error::UnknownUpload)
 }
 
-/// Returns whether `client`, which has the right to upload, may continue this upload. An issued key
-/// may continue the uploads that it began, and others only with the write right.
-fn may_continue(client: &Principal, upload: &Upload) -> bool {
-    let Some(issued) = client.issued_key() else {
-        return true;
-    };
-    let Object { bucket, key, .. } = &upload.object;
-    let is_initiator = upload
-        .charged_to
-        .is_some_and(|charged| charged.key == issued.id.0);
-    is_initiator || issued.scope.allows(Right::Write, bucket, key)
-}
-
 impl MultipartUploads {
     pub(crate) fn new(store: Store, blobs: Blobs, buckets: Buckets) -> Self {
         Self {
@@ -126,6 +113,19 @@ impl MultipartUploads {
             locks: Arc::default(),
             permits: Permits::new(),
         }
+    }
+
+    /// Returns whether `client`, which may upload, may continue this upload: it has begun it, or it
+    /// may abort those of others. All clients without a key count as one.
+    fn may_continue(&self, client: &Principal, upload: &Upload) -> Result<bool, Error> {
+        let initiator = upload.charged_to.map(|charged| charged.key);
+        if initiator == client.identity.number() {
+            return Ok(true);
+        }
+        let Object { bucket, key, .. } = &upload.object;
+        let object = Resource::Object(self.buckets.owner, bucket, key);
+        let authorizer = &self.blobs.authorizer;
+        authorizer.permits(client, Action::AbortMultipartUpload, object)
     }
 
     /// Lists the open uploads in `bucket` whose keys begin with `prefix`, each with the time at
@@ -149,8 +149,11 @@ impl MultipartUploads {
                 continue;
             }
             let listing = Resource::Listing(self.buckets.owner, bucket, key);
-            let may_see =
-                may_continue(client, &upload) || client.check(Right::List, listing).is_ok();
+            let authorizer = &self.blobs.authorizer;
+            let may_see = self.may_continue(client, &upload)?
+                || authorizer
+                    .check_own(client, Action::ListBucket, listing)
+                    .is_ok();
             if !may_see || !self.is_open(&upload)? {
                 continue;
             }
@@ -278,7 +281,7 @@ impl MultipartUploads {
         let (upload, _) = self.live_upload(id)?.ok_or(Error::UnknownUpload)?;
         let has_same_path =
             upload.object.bucket == request.bucket && upload.object.key == request.key;
-        if may_continue(request.author, &upload) && has_same_path && self.is_open(&upload)? {
+        if has_same_path && self.may_continue(request.author, &upload)? && self.is_open(&upload)? {
             Ok(upload)
         } else {
             Err(Error::UnknownUpload)
@@ -449,7 +452,7 @@ impl MultipartUploads {
     async fn close(&self, id: UploadId) -> Result<(), Error> {
         let record = id.record(self.buckets.owner);
         let delete = Write::new(Some(record), Change::Delete);
-        match self.blobs.write(&Principal::Admin, delete, None).await {
+        match self.blobs.write(&Principal::ADMIN, delete, None).await {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => self.on_closed(id).await,
             Err(error) => return Err(error),
         }

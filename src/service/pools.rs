@@ -8,10 +8,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use gossip_cdn_protocol::model::grant::{Creator, KeyId};
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 
-use crate::auth::{ADMIN, Principal, ROOT};
+use crate::auth::{Identity, Principal};
 use crate::{Error, Service, Settings};
 
 /// The maximum bytes of request bodies that a node buffers: eight of the largest XML bodies.
@@ -129,53 +128,42 @@ impl Service {
     /// Returns the client that the pools charge for a request, and the id of its access key for the
     /// log. A request without a key is charged to its address.
     pub fn identify(&self, principal: &Principal, address: IpAddr) -> (Client, Option<String>) {
-        if matches!(principal, Principal::Everybody) {
+        let identity = &principal.identity;
+        if matches!(identity, Identity::Everybody) {
             return (Client::Everybody, None);
         }
-        let Some(key) = key_behind(principal) else {
+        let Some(number) = identity.number() else {
             return (Client::at(address), None);
         };
-        let public_id = self.public_key_id(principal, key);
-        if !matches!(principal, Principal::Link(_)) {
-            return (Client::Key(key), public_id);
-        }
+        let Some((_, creator)) = principal.link().and_then(|link| link.creator.as_ref()) else {
+            return (Client::Key(number), self.public_id_of(identity));
+        };
 
         // A link may come from the admin key of another node, whose id this node does not know.
-        let creator = if key == ADMIN {
-            "admin"
+        let creator = if matches!(creator, Identity::Admin) {
+            "admin".to_owned()
         } else {
-            public_id.as_deref().unwrap_or("root")
+            self.public_id_of(creator).unwrap_or("root".to_owned())
         };
-        (Client::Links(key), Some(format!("link:{creator}")))
+        (Client::Links(number), Some(format!("link:{creator}")))
     }
 
-    /// Returns the id by which operators know the access key that `principal` uses, or that created
-    /// its link. `key` is that key's internal number. Returns `None` for an admin or root key that
-    /// this node does not have.
-    fn public_key_id(&self, principal: &Principal, key: u64) -> Option<String> {
-        match key {
-            ADMIN => self.settings.admin_key.as_ref().map(|key| key.id.clone()),
-            ROOT => self.settings.root_key.as_ref().map(|key| key.id.clone()),
-            _ => match principal.issued_key() {
-                Some(issued) => Some(issued.public_id()),
-                None => Some(KeyId(key).to_string()),
-            },
+    /// Returns the id by which operators know a key or a subject. Returns `None` for any other
+    /// identity, and for an admin or root key that this node does not have.
+    pub fn public_id_of(&self, identity: &Identity) -> Option<String> {
+        let settings = &self.settings;
+        match identity {
+            Identity::Admin | Identity::AdminSession => {
+                Some(settings.admin_key.as_ref()?.id.clone())
+            }
+            Identity::Root => Some(settings.root_key.as_ref()?.id.clone()),
+            Identity::Issued(key) => Some(key.public_id()),
+            // A provider chooses the subject, and this goes into logs.
+            Identity::Subject(subject) => Some(subject.name.escape_debug().to_string()),
+            Identity::Anonymous
+            | Identity::Everybody
+            | Identity::Link(_)
+            | Identity::Rejected(_) => None,
         }
-    }
-}
-
-/// Returns the number of the access key that a principal uses, or that created its link. Returns
-/// `None` if there is no such key.
-fn key_behind(principal: &Principal) -> Option<u64> {
-    match principal {
-        Principal::Admin | Principal::AdminSession => Some(ADMIN),
-        Principal::Root => Some(ROOT),
-        Principal::Issued(key) => Some(key.id.0),
-        Principal::Link(_) => match principal.link()?.creator? {
-            Creator::AdminKey(_) => Some(ADMIN),
-            Creator::RootKey(_) => Some(ROOT),
-            Creator::Issued(id) => Some(id.0),
-        },
-        Principal::Everybody | Principal::Anonymous | Principal::Rejected(_) => None,
     }
 }

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
-use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::upload_id::UploadId;
+use gossip_cdn_protocol::model::object::{Object, Tags};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Payload};
 use gossip_cdn_runtime::driver::Handle;
@@ -244,6 +244,22 @@ impl Quotas {
         self.reserve(demand).await
     }
 
+    /// Reserves the space that a stored `version` of the record `blob` needs with other `tags`.
+    /// Fewer tags always fit.
+    pub(crate) async fn reserve_tags(
+        &self,
+        blob: BlobId,
+        version: &Payload,
+        tags: &Tags,
+    ) -> Result<Option<Reservation>, Error> {
+        let Some(object) = version.object().filter(|it| tags.size() > it.tags.size()) else {
+            return Ok(None);
+        };
+        let bytes = version_cost(version).saturating_add(tags.size() - object.tags.size());
+        let demand = Demand::new(&object.bucket, Destination::Record(blob), bytes);
+        self.reserve(demand).await
+    }
+
     /// Reserves space, if the bucket has a quota. Hold the result until the write has succeeded or
     /// failed. Fails if the bucket does not exist.
     pub(crate) async fn reserve(&self, demand: Demand) -> Result<Option<Reservation>, Error> {
@@ -389,7 +405,7 @@ impl Demand {
     pub fn of_part(bucket: &str, part: BlobId, size: u64) -> Self {
         Self::new(
             bucket,
-            Destination::Part(part),
+            Destination::Record(part),
             size.saturating_add(RECORD_OVERHEAD),
         )
     }

@@ -27,6 +27,7 @@ use gossip_cdn_protocol::{BlobId, NodeId, Payload, Record, Stamp, VersionId, Wal
 use gossip_cdn_store::ReadView;
 
 use self::prefetch::Prefetch;
+use crate::auth::Principal;
 use crate::blobs::Opened;
 use crate::health::Safety;
 use crate::{Error, Service};
@@ -178,7 +179,24 @@ impl Service {
     /// `select` evaluates the request's conditions and ranges for a version, before that version is
     /// opened. It returns the range that is read first, and a value `T` for the response. The
     /// result is the version that was opened, its `T`, and its bytes.
+    ///
+    /// `select` sees only versions that `reader` may download. No API can open a file in another
+    /// way, so none can forget this check.
     pub async fn read<T, E: From<Error>>(
+        &self,
+        reader: &Principal,
+        found: Found,
+        select: impl Fn(&Found) -> Result<(Range<u64>, T), E>,
+    ) -> Result<(Found, T, Opened), E> {
+        let select_if_allowed = |found: &Found| {
+            self.authorize_version(reader, found)?;
+            select(found)
+        };
+        self.read_unchecked(found, select_if_allowed).await
+    }
+
+    /// Like [`Self::read`], for the node's own use of a file.
+    async fn read_unchecked<T, E: From<Error>>(
         &self,
         mut found: Found,
         select: impl Fn(&Found) -> Result<(Range<u64>, T), E>,
@@ -214,10 +232,6 @@ impl Service {
             let Some(newer) = self.successor(&found).await? else {
                 return Err(error.into());
             };
-            // The client may have access only because the old version was public.
-            if found.payload.is_public_blob() && !newer.payload.is_public_blob() {
-                return Err(error.into());
-            }
             found = newer;
             restarts += 1;
         }
@@ -255,13 +269,17 @@ impl Service {
     }
 
     /// Opens the winner of a blob from its first byte. Returns `None` if the blob is unknown here
-    /// or deleted.
-    pub async fn read_live(&self, blob: BlobId) -> Result<Option<(Found, Opened)>, Error> {
+    /// or deleted. Fails if `reader` may not download it.
+    pub async fn read_live(
+        &self,
+        reader: &Principal,
+        blob: BlobId,
+    ) -> Result<Option<(Found, Opened)>, Error> {
         let Some(found) = self.find_live(blob)? else {
             return Ok(None);
         };
         let select_all = |found: &Found| Ok((0..found.payload.size, ()));
-        match self.read(found, select_all).await {
+        match self.read(reader, found, select_all).await {
             Ok((found, (), opened)) => Ok(Some((found, opened))),
             Err(Error::Deleted(_)) => Ok(None),
             Err(error) => Err(error),
@@ -283,7 +301,7 @@ impl Service {
                 Err(Error::UnknownVersion)
             }
         };
-        let (_, (), opened) = self.read(found, select_if_unchanged).await?;
+        let (_, (), opened) = self.read_unchecked(found, select_if_unchanged).await?;
         opened
             .stream(range)
             .map_ok(Vec::from)

@@ -27,7 +27,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
 use gossip_cdn_protocol::model::time::TOLERANCE;
 use gossip_cdn_protocol::model::trash::{
@@ -121,7 +121,7 @@ impl Service {
         after: Option<&str>,
         limit: usize,
     ) -> Result<TrashPage, Error> {
-        self.authorize(principal, Right::Admin, Resource::Node)?;
+        self.authorize(principal, Action::Admin, Resource::Node)?;
         let cursor = TrashCursor::parse(after, since, self.now())?;
         let mut entries = MergedEntries::new(self, path, cursor.after.clone());
         let mut page = TrashPage::default();
@@ -219,14 +219,14 @@ impl Service {
         path: &TrashPath,
         id: TrashId,
     ) -> Result<TrashEntry, Error> {
-        self.authorize(principal, Right::Admin, Resource::Node)?;
+        self.authorize(principal, Action::Admin, Resource::Node)?;
         let mut entries = MergedEntries::new(self, path, None);
         while let Some(entry) = entries.next().await?
             && TrashPath::of(&entry.name()) == *path
         {
             if TrashId::of(&entry.version) == id {
                 let resource = self.resource_of(entry.blob, payload_of(&entry)?);
-                self.authorize_private(principal, Right::Read, resource)?;
+                self.authorize_private(principal, Action::GetObject, resource)?;
                 return Ok(entry);
             }
         }
@@ -241,7 +241,7 @@ impl Service {
         principal: &Principal,
         path: &TrashPath,
     ) -> Result<EmptiedResponse, Error> {
-        self.authorize(principal, Right::Admin, Resource::Node)?;
+        self.authorize(principal, Action::Admin, Resource::Node)?;
         self.barriers.pass().await?;
         let Some(time) = self.reached_time() else {
             let why = "The nodes do not agree on the time, so the trash cannot be emptied. Run \

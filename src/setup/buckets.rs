@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use gossip_cdn_protocol::model::bucket::cors::CorsRules;
 use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Rule};
-use gossip_cdn_protocol::model::bucket::policy::Policy;
+use gossip_cdn_protocol::model::grant::policy::Policy;
 use gossip_cdn_protocol::model::owner::access_log::RULE_PREFIX;
 use gossip_cdn_schema::buckets::Consistency;
 use gossip_cdn_schema::setup::{BucketSetup, Public};
@@ -33,7 +33,10 @@ pub(crate) fn describe(config: &BucketConfig) -> BucketSetup {
         listable: config.is_listable.then_some(true),
         public_uploads: config.allows_public_uploads.then_some(true),
         ignore_acls: config.ignores_acls.then_some(true),
-        policy: config.policy.as_ref().map(|policy| policy.text.clone()),
+        policy: config
+            .policy
+            .as_ref()
+            .map(|policy| policy.text().to_owned()),
         max_bytes: config.max_bytes.map(|bytes| bytes.to_string()),
         max_objects: config.max_objects,
         compression: config.is_uncompressed.then_some(false),
@@ -129,7 +132,7 @@ fn parse_policy(bucket: &str, text: &str) -> Result<Option<Policy>, Error> {
     if text.is_empty() {
         return Ok(None);
     }
-    match Policy::parse(bucket, text) {
+    match Policy::of_bucket(bucket, text) {
         Ok(policy) => Ok(Some(policy)),
         Err(why) => Err(invalid(format!("The policy cannot be used: {why}."))),
     }

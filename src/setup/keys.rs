@@ -3,13 +3,16 @@
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_protocol::model::grant::identity::Identities;
+use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::setup::KeySetup;
 use gossip_cdn_schema::time::{parse_rfc3339, rfc3339};
-use gossip_cdn_service::auth::{ChosenKey, KeyRequest};
+use gossip_cdn_service::auth::{ChosenKey, KeyRequest, check_policy_names};
 use gossip_cdn_service::{Error, Service};
 
 use crate::buckets::parse_size;
+use crate::identities::split_scope;
 use crate::{Plan, in_entry, invalid};
 
 /// A key that the network has issued and not revoked.
@@ -36,10 +39,12 @@ pub(crate) async fn existing(service: &Service) -> Result<BTreeMap<String, Exist
 
 /// Returns the entry of a setup for `key`, without its secret.
 pub(crate) fn describe(key: &IssuedKey) -> KeySetup {
+    let (may, policies) = split_scope(&key.scope);
     KeySetup {
         name: (!key.name.is_empty()).then(|| key.name.clone()),
         secret: None,
-        may: key.scope.clone(),
+        may,
+        policies,
         until: (key.until != NEVER).then(|| rfc3339(key.until)),
         bytes: key.bytes.map(|bytes| bytes.to_string()),
     }
@@ -47,14 +52,14 @@ pub(crate) fn describe(key: &IssuedKey) -> KeySetup {
 
 impl Plan<'_> {
     /// Plans which keys to issue and, when pruning, which to revoke.
-    pub(crate) async fn plan_keys(&mut self) -> Result<(), Error> {
+    pub(crate) async fn plan_keys(&mut self, identities: &Identities) -> Result<(), Error> {
         let mut existing_keys = existing(self.service).await?;
         for (id, entry) in &self.setup.keys {
             self.check_secret(id, entry, &existing_keys)
                 .map_err(|error| in_entry("key", id, error))?;
         }
         for (id, entry) in self.setup.keys.clone() {
-            self.plan_key(&id, entry, existing_keys.remove(&id))
+            self.plan_key(&id, entry, existing_keys.remove(&id), identities)
                 .map_err(|error| in_entry("key", &id, error))?;
         }
 
@@ -109,6 +114,7 @@ impl Plan<'_> {
         id: &str,
         mut entry: KeySetup,
         existing: Option<ExistingKey>,
+        identities: &Identities,
     ) -> Result<(), Error> {
         // An entry without a secret keeps the current one. Its other optional settings are kept
         // only without pruning.
@@ -125,6 +131,8 @@ impl Plan<'_> {
             }
         }
         let request = key_request(id, &entry)?;
+        check_policy_names(identities, &request.scope, "It")?;
+        (entry.may, entry.policies) = split_scope(&request.scope);
 
         // A key is exposed if an expelled node knows its secret.
         if let Some(ExistingKey { key, is_exposed }) = existing {
@@ -162,7 +170,7 @@ fn key_request(id: &str, entry: &KeySetup) -> Result<KeyRequest, Error> {
     };
     Ok(KeyRequest {
         name: entry.name.clone().unwrap_or_default(),
-        scope: entry.may.clone(),
+        scope: KeyScope::with_policies(&entry.may, &entry.policies)?,
         until,
         chosen: Some(ChosenKey {
             id: id.to_owned(),

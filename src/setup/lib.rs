@@ -8,11 +8,12 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `buckets`, `keys`, `sites` | what each section of a setup means |
+//! | `buckets`, `identities`, `keys`, `sites` | what each section of a setup means |
 //! | `difference` | the lines that describe a change |
 
 mod buckets;
 mod difference;
+mod identities;
 mod keys;
 mod sites;
 
@@ -36,6 +37,7 @@ use gossip_cdn_service::{Error, ErrorKind, Service};
 use serde_json::json;
 
 use self::difference::Difference;
+pub use self::identities::export_identities;
 
 /// How many fingerprints of applied setups a network remembers.
 const MAX_APPLIED: usize = 4096;
@@ -55,6 +57,8 @@ pub struct Plan<'a> {
     difference: Difference,
     /// The buckets to create or to change.
     buckets: Vec<String>,
+    /// Whether a policy, a role or a provider changes.
+    changes_identities: bool,
     new_keys: Vec<KeyRequest>,
     revoked_keys: Vec<String>,
     removed_webhooks: Vec<String>,
@@ -63,7 +67,7 @@ pub struct Plan<'a> {
 /// Returns the current state of the network as a setup, without secrets.
 pub async fn export(service: &Service) -> Result<Setup, Error> {
     service.barriers.pass().await?;
-    let mut setup = Setup::default();
+    let mut setup = export_identities(service)?;
     for bucket in service.buckets.list("", "", usize::MAX)? {
         if let Some(site) = &bucket.config.site {
             let site = service.encryption.open_site(&bucket.name, site)?;
@@ -132,7 +136,7 @@ pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>,
     }
 
     let prunes = false;
-    let plan = Plan::new(service, &Principal::Admin, setup.clone(), prunes).await?;
+    let plan = Plan::new(service, &Principal::ADMIN, setup.clone(), prunes).await?;
     plan.apply().await
 }
 
@@ -234,6 +238,7 @@ impl<'a> Plan<'a> {
             prunes,
             difference: Difference::default(),
             buckets: Vec::new(),
+            changes_identities: false,
             new_keys: Vec::new(),
             revoked_keys: Vec::new(),
             removed_webhooks: Vec::new(),
@@ -242,7 +247,8 @@ impl<'a> Plan<'a> {
         let settings = plan.plan_settings()?;
         sites::prepare(service, author, &settings.hosts, &mut plan.setup.sites).await?;
         plan.plan_buckets(&settings).await?;
-        plan.plan_keys().await?;
+        let identities = plan.plan_identities()?;
+        plan.plan_keys(&identities).await?;
         Ok(plan)
     }
 
@@ -267,6 +273,11 @@ impl<'a> Plan<'a> {
             self.apply_bucket(name).await?;
         }
         service.refresh_sites()?;
+        if self.changes_identities {
+            service
+                .change_identities(|all| self.set_identities(all))
+                .await?;
+        }
         for request in std::mem::take(&mut self.new_keys) {
             service.issue_key(request).await?;
         }
@@ -276,6 +287,13 @@ impl<'a> Plan<'a> {
         }
         for id in &self.revoked_keys {
             service.revoke_key(id.clone()).await?;
+        }
+        if self.changes_identities && self.prunes {
+            let prune = |all: &mut _| {
+                self.prune_policies(all);
+                Ok(())
+            };
+            service.change_identities(prune).await?;
         }
 
         // The fingerprint comes last, so that an interrupted attempt does not count as applied.
@@ -296,7 +314,7 @@ impl<'a> Plan<'a> {
             let mut initial = BucketConfig::default();
             self.configure(name, &mut initial)?;
             let set_initial = |config: &mut BucketConfig| config.clone_from(&initial);
-            let is_new = buckets.make(&Principal::Admin, name, set_initial).await?;
+            let is_new = buckets.make(&Principal::ADMIN, name, set_initial).await?;
             if is_new {
                 return Ok(());
             }

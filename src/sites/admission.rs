@@ -3,7 +3,7 @@
 use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_schema::site::Series;
-use gossip_cdn_service::auth::{Denial, Principal};
+use gossip_cdn_service::auth::{Denial, Identity, Principal};
 use gossip_cdn_service::{Error, Service};
 
 use crate::site::needs_admin_key;
@@ -30,7 +30,7 @@ pub fn admit(
 
     // Only the machine's owner may store a site that could reach a cloud's metadata service. At an
     // open node, everybody counts as the owner.
-    let owns_machine = matches!(author, Principal::Admin | Principal::Everybody);
+    let owns_machine = matches!(author.identity, Identity::Admin | Identity::Everybody);
     if needs_admin_key(site) && !owns_machine {
         // Any change is refused, because a new rule or host name could expose more of the origin.
         let is_changed = service.site_settings(name)?.as_ref() != Some(site);

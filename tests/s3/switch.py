@@ -386,7 +386,7 @@ class Minio(WithPrograms):
             users.append(name)
         node = self.new_network()[0]
         ended = node.command("import", self.url, *self.export_users(), **REMOTE)
-        unmapped = ["conditional", "denied", "listed-prefix", "locked-out", "of-denied"]
+        unmapped = ["locked-out"]
         self.assertEqual([line.split(": ")[1] for line in ended.stdout.splitlines()], [f"key {user}" for user in unmapped], ended)
         for user in [*users, "member"]:
             with self.subTest(user):

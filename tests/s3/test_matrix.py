@@ -4,6 +4,7 @@ The operations come from the node's source code, so a new one fails this test un
 """
 
 import itertools
+import os
 import re
 import unittest
 import uuid
@@ -13,7 +14,9 @@ from typing import NamedTuple
 from botocore import UNSIGNED, xform_name
 from botocore.exceptions import ClientError
 
-from nodes import KEY, Node, client
+from nodes import KEY, SECRET, Node, client
+from test_policies import document
+from test_temporary_keys import assume, service
 
 SOURCE = Path(__file__).parents[2] / "src/s3/lib.rs"
 BUCKETS = ["private", "public", "listable"]
@@ -114,7 +117,7 @@ OPERATIONS = {
     **setting("BucketPolicy", "NoSuchBucketPolicy", "policy", "MalformedPolicy"),
     **setting("BucketCors", "NoSuchCORSConfiguration", "cors", "InvalidRequest"),
     **setting("BucketTagging", "NoSuchTagSet", "tags", "ok"),
-    **setting("BucketEncryption", "ServerSideEncryptionConfigurationNotFoundError", "encryption", "ok"),
+    **setting("BucketEncryption", "ok" if os.environ.get("ENCRYPTION") else "ServerSideEncryptionConfigurationNotFoundError", "encryption", "ok"),
     **setting("BucketLifecycleConfiguration", "NoSuchLifecycleConfiguration", "lifecycle", "InvalidRequest"),
     **setting("PublicAccessBlock", "NoSuchPublicAccessBlockConfiguration", "block", "ok"),
 }
@@ -163,11 +166,16 @@ def outcome(s3, operation, arguments):
     return errors[0]["Code"].replace("AccessDenied", "refused") if errors else "ok"
 
 
-def is_allowed(principal, row, bucket):
+def is_allowed(principal, operation, row, bucket):
     is_open = bucket in row.open_in.split()
     match principal:
         case "root key" | "admin key":
             return True
+        case "temporary key":
+            # It leaves no right behind.
+            return operation not in ("PutBucketPolicy", "DeleteBucketPolicy")
+        case "denied key":
+            return operation in NOT_IMPLEMENTED
         case "wrong secret" | "revoked key":
             return False
         case "anonymous":
@@ -193,14 +201,17 @@ class Matrix(unittest.TestCase):
         node.revoke(revoked)
         keys = {(place, rights): node.issue(*(rights + end for end in PLACES[place])) for place, rights in KEYS}
         keys["admin key"] = node.admin_key()
+        node.ask("PUT", "/-/policies/nothing", {"document": document({"Effect": "Deny", "Action": "s3:*", "Resource": "*"})})
+        keys["denied key"] = node.issue("admin", policies=["nothing"])
         clients = {"root key": node.s3, "anonymous": client(node.url, signature_version=UNSIGNED)}
         keys |= {"wrong secret": (KEY, "wrong"), "revoked key": revoked}
         clients |= {principal: client(node.url, *key) for principal, key in keys.items()}
+        clients["temporary key"] = service("s3", node, assume(node, (KEY, SECRET)), signature_version="s3v4")
         wrong, rows = [], (OPERATIONS | NOT_IMPLEMENTED).items()
         for (principal, s3), (operation, row), bucket in itertools.product(clients.items(), rows, BUCKETS):
             # Being listable makes a difference only to listings.
             if bucket != "listable" or operation.startswith("List"):
-                expected = row.outcome if is_allowed(principal, row, bucket) else "refused"
+                expected = row.outcome if is_allowed(principal, operation, row, bucket) else "refused"
                 if expected == "ok" and principal[1] == "create" and "upload" in row.arguments:
                     # The upload belongs to the root key, and only the write right reaches the uploads of other keys.
                     expected = "NoSuchUpload"

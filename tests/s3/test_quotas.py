@@ -1,5 +1,6 @@
 """The quotas of buckets and keys apply to every way in which S3 writes."""
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import ClientError
@@ -33,11 +34,28 @@ class Quotas(WithBucket):
         s3.delete_object(**self.at)
         self.assertEqual(self.usage(), (0, 0, 0))
 
+    def test_tags_count_in_the_quotas_of_buckets_and_keys(self):
+        s3, text = self.a.s3, "a" * 200
+        tags = lambda count: {"TagSet": [{"Key": str(number), "Value": text} for number in range(count)]}
+        s3.put_object(**self.at, Tagging=f"0={text}")
+        self.assertEqual(self.usage(), (1, EMPTY + 201, 0))
+        limited = client(self.a.url, *self.a.issue(f"write:{self.bucket}", bytes=1000))
+        self.refused("QuotaExceeded", limited.put_object_tagging, **self.at, Tagging=tags(3))
+        self.refused("QuotaExceeded", limited.put_object, **self.at, Tagging=f"0={text}&1={text}&2={text}")
+        limited.put_object_tagging(**self.at, Tagging=tags(2))
+
+        self.limit(f"max_bytes={EMPTY + 201}")
+        self.refused("QuotaExceeded", s3.put_object_tagging, **self.at, Tagging=tags(3))
+        s3.put_object_tagging(**self.at, Tagging=tags(1))
+        self.assertEqual(self.usage(), (1, EMPTY + 201, 0))
+
     def test_parts_count_until_their_upload_is_completed_or_aborted(self):
         size, s3 = 100_000, self.a.s3
-        room = EMPTY + 3 * (size + 512)
-        self.limit(f"max_bytes={room}")
         upload = {**self.at, "UploadId": s3.create_multipart_upload(**self.at)["UploadId"]}
+        # The encrypted headers of an upload count with their few bytes of JSON.
+        self.assertIn(self.usage()[2] - EMPTY, range(64) if os.environ.get("ENCRYPTION") else [0])
+        room = self.usage()[2] + 3 * (size + 512)
+        self.limit(f"max_bytes={room}")
 
         def send(number):
             try:

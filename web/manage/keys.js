@@ -7,6 +7,7 @@ import { date, tame } from '../format.js';
 import { asked, failed, notice, problem } from '../notices.js';
 import { files, general, titles } from '../texts.js';
 import { connectLines } from './connect.js';
+import { policiesCards } from './policies.js';
 import { keys as texts } from './texts.js';
 
 export function keysView(place) {
@@ -22,7 +23,7 @@ export function keysView(place) {
     if (await confirmed(texts.revokeTitle(tame(key.name || key.id)), texts.revokeText, texts.revoke, general.cancel)) ask(`/-/keys/${key.id}`, { method: 'DELETE' }).then(load, failed);
   }
 
-  if (isLocked) load();
+  if (isLocked) { load(); place.append(...policiesCards()); }
   return () => {};
 }
 
@@ -37,20 +38,22 @@ function table(keys, revoke) {
 }
 
 async function newKey(done) {
-  const { buckets } = await read('/-/buckets?limit=1000&stale');
+  const [{ buckets }, { policies = {} }] = await Promise.all([read('/-/buckets?limit=1000&stale'), read('/-/identities').catch(() => ({}))]);
   const name = h('input', { required: true, maxLength: 64 });
   // The first choice is one bucket, so that a key for everything is never made by accident.
   const bucket = h('select', null, options([...buckets.map((each) => [each.name, each.name]), ['', texts.everything]]));
   const folder = h('input', { autocapitalize: 'none' });
-  const rights = h('select', null, options(Object.entries(texts.presets)));
+  const rights = h('select', null, options([...Object.entries(texts.presets), ...Object.keys(policies).map((each) => [`policy:${each}`, texts.policy(each)])]));
   const seconds = h('select', null, options(texts.periods));
   const limit = labelled(texts.folder, folder);
-  const showLimit = () => { limit.hidden = !bucket.value; };
-  bucket.addEventListener('change', showLimit);
-  showLimit();
-  const fields = [labelled(files.name, name), labelled(texts.bucket, bucket), limit, labelled(texts.rights, rights), labelled(texts.expires, seconds)];
+  const where = labelled(texts.bucket, bucket);
+  // A policy names its own buckets.
+  const showPlace = () => { where.hidden = rights.value.startsWith('policy:'); limit.hidden = where.hidden || !bucket.value; };
+  for (const select of [bucket, rights]) select.addEventListener('change', showPlace);
+  showPlace();
+  const fields = [labelled(files.name, name), where, limit, labelled(texts.rights, rights), labelled(texts.expires, seconds)];
   asked(texts.create, fields, general.create, async () => {
-    const place = bucket.value && bucket.value + (folder.value.trim() && `/${keyOf(folder.value)}/`);
+    const place = where.hidden ? '' : bucket.value && bucket.value + (folder.value.trim() && `/${keyOf(folder.value)}/`);
     const key = await sendJson('POST', '/-/keys', { name: name.value.trim(), may: [rights.value + (place && `:${place}`)], seconds: Number(seconds.value) || undefined });
     done();
     return () => informed(texts.created(tame(key.name)), h('p', { className: 'warning' }, texts.once), commands([[texts.id, key.id], [texts.secret, key.secret]]), connectLines(place, key));

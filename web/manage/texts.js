@@ -35,10 +35,19 @@ export const keys = {
     'read,write,delete': 'read, write and delete', read: 'read only', create: 'upload only',
     'read,write,delete,destroy,lock': 'backups with object lock', admin: 'everything, including settings',
   },
+  policy: (name) => `those of the policy ${name}`,
   expires: 'Expires', never: 'never', periods: [[0, 'never'], [DAY, 'in 1 day'], [30 * DAY, 'in 30 days'], [365 * DAY, 'in 1 year']],
   states: { expired: 'expired', exposed: 'ended when a node was expelled' },
   created: (name) => `The key ${name}`, once: 'Copy the secret now. It is shown only once.', id: 'Key id', secret: 'Secret',
   revoke: 'Revoke', revokeTitle: (name) => `Revoke ${name}?`, revokeText: 'Programs that use this key lose their access. You cannot undo this.',
+};
+
+export const policies = {
+  title: 'Policies', none: 'No policies. A policy can deny, set conditions, and give each person a folder.',
+  create: 'New policy', edit: 'Edit', save: 'Save', document: 'The policy, in the JSON of AWS', remove: 'Remove',
+  removeTitle: (name) => `Remove ${name}?`, removePolicy: 'This works only if no key and no role has the policy.',
+  removeRole: 'Its sessions end at once, and so do the links that they have created.',
+  roles: 'Roles', noRoles: 'No roles. A setup file adds them, with their identity providers.', provider: 'Provider', claims: 'Claims',
 };
 
 export const links = {
@@ -78,3 +87,5 @@ export const trash = {
   empty: 'Empty the trash', emptyTitle: (name) => `Empty the trash of ${name}?`, emptyText: 'This erases its files on every node. You cannot undo it.', emptyYes: 'Erase for good',
   emptied: (missing) => `The trash was emptied.${missing ? ` ${plural(missing, 'node', 'nodes')} did not answer, and will erase the files later.` : ''}`,
 };
+
+export const declinedSignIn = 'The identity provider has not signed you in.';

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use gossip_cdn_model::bucket::events::{EventKind, EventRule};
-use gossip_cdn_model::bucket::policy::Policy;
+use gossip_cdn_model::grant::policy::Policy;
 use gossip_cdn_model::object::import::ImportState;
 use gossip_cdn_schema::buckets::import::ExistingBucket;
 use gossip_cdn_schema::setup::webhooks::WebhooksResponse;
@@ -132,8 +132,12 @@ impl Merge<'_> {
         if policy.is_empty() {
             return None;
         }
-        match Policy::parse(self.source.name, policy) {
+        match Policy::of_bucket(self.source.name, policy) {
             Err(why) => Some(why),
+            Ok(policy) if policy.has_public_writes() && !self.import.allows_public_writes => Some(
+                "it lets everybody upload or delete; to accept that, add --public-writes"
+                    .to_owned(),
+            ),
             Ok(_) if lacks_access_block => Some("its public access block is not kept".to_owned()),
             Ok(_) => None,
         }

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use awc::ClientResponse;
 use bytes::Bytes;
-use gossip_cdn_model::bucket::policy::{Policy, matches_any};
+use gossip_cdn_model::bucket::BucketConfig;
+use gossip_cdn_model::grant::policy::{Action, Policy, Target, Truth};
 use gossip_cdn_model::object::import::Imported;
 use gossip_cdn_model::object::lock::{LockMode, Retention};
 use gossip_cdn_model::object::version_id::ObjectVersionId;
@@ -143,7 +144,7 @@ impl Source {
             let access_block = bucket.setting("publicAccessBlock").await?;
             bucket.restricts_acls =
                 policy.contains("\"Deny\"") || access_block.contains("<IgnorePublicAcls>true<");
-            bucket.policy = Policy::parse(name, &policy).unwrap_or_default();
+            bucket.policy = Policy::of_bucket(name, &policy).unwrap_or_default();
         }
         Ok(bucket)
     }
@@ -348,8 +349,12 @@ impl SourceBucket<'_> {
             return Some(Acl::PublicRead);
         };
 
-        let is_public_by_policy = matches_any(&self.policy.read, key);
-        if !is_public_by_policy {
+        let config = BucketConfig {
+            policy: Some(self.policy.clone()),
+            ..BucketConfig::default()
+        };
+        let object = Target::Object(self.name, key);
+        if config.allows_everybody(Action::GetObject, object, None) != Truth::Yes {
             self.lost_acls.borrow_mut().insert(loss);
         }
         None

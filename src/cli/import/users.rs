@@ -7,12 +7,14 @@ use std::path::Path;
 
 use awc::http::Method;
 use gossip_cdn_model::grant::Secret;
+use gossip_cdn_model::grant::policy::{Policy, Requester};
 use gossip_cdn_model::grant::scope::KeyScope;
-use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeysResponse};
+use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeysResponse, PolicyRequest};
+use gossip_cdn_schema::keys::escaped;
 use serde_json::Value;
 
 use super::Import;
-use super::policies::Rights;
+use super::policies::{adapt, for_user};
 use crate::error::CommandError;
 use crate::screen::printable;
 
@@ -37,6 +39,16 @@ pub(super) struct Account {
     rights: Result<Rights, String>,
 }
 
+/// The policies of an account, each with the name that it gets here.
+#[derive(Default)]
+struct Rights {
+    /// Whether it belongs to MinIO's root user.
+    is_of_root: bool,
+    policies: BTreeMap<String, Policy>,
+    /// The own policy of a service account, which must allow each request too.
+    limit: Option<(String, Policy)>,
+}
+
 /// MinIO's export of its users, groups and policies.
 struct Export {
     /// The JSON of each of [`FILES`], by its name.
@@ -59,7 +71,7 @@ pub(super) fn read(file: &Path, source_key_id: &str) -> Result<Vec<Account>, Com
         accounts.push(Account::new(id, user, export.rights_of_user(id)));
     }
     for (id, service) in export.entries("svcaccts") {
-        let rights = export.rights_of_service(service, source_key_id);
+        let rights = export.rights_of_service(id, service, source_key_id);
         accounts.push(Account::new(id, service, rights));
     }
     Ok(accounts)
@@ -145,16 +157,21 @@ impl Export {
 
         let mut rights = Rights::default();
         for name in mappings.into_iter().flat_map(policy_names) {
-            rights
-                .add(&self.files["policies"][name], user)
+            let policy = adapt(&self.files["policies"][name])
                 .map_err(|why| format!("the policy {name} {why}"))?;
+            rights.policies.insert(name.to_owned(), policy);
         }
         Ok(rights)
     }
 
     /// Returns the rights of a service account, or the reason why it gets no key. A service account
     /// may do what both its own policy and its user allow.
-    fn rights_of_service(&self, service: &Value, source_key_id: &str) -> Result<Rights, String> {
+    fn rights_of_service(
+        &self,
+        id: &str,
+        service: &Value,
+        source_key_id: &str,
+    ) -> Result<Rights, String> {
         let is_enabled = service["status"] == "on" || service["status"] == "enabled";
         if !is_enabled {
             return Err("it is disabled".to_owned());
@@ -165,22 +182,70 @@ impl Export {
         // listed, it is the root user's, and a service account of that key has a parent with all
         // rights.
         let is_root = user == source_key_id && self.files["users"].get(user).is_none();
-        let user_rights = if is_root {
-            Rights::all()
-        } else {
-            self.rights_of_user(user)?
+        let mut rights = Rights {
+            is_of_root: is_root,
+            ..Rights::default()
         };
+        if !is_root {
+            for (name, policy) in self.rights_of_user(user)?.policies {
+                let own = for_user(&policy, user).map_err(|why| format!("a policy {why}"))?;
+                let name = if own == policy {
+                    name
+                } else {
+                    format!("{name}@{user}")
+                };
+                rights.policies.insert(name, own);
+            }
+        }
 
         let policy = &service["sessionPolicy"];
         // The account has no policy of its own, and inherits that of its user.
         if policy.is_null() && service["claims"]["sa-policy"] == "inherited-policy" {
-            return Ok(user_rights);
+            return Ok(rights);
         }
-        let mut service_rights = Rights::default();
-        service_rights
-            .add(policy, user)
-            .map_err(|why| format!("its policy {why}"))?;
-        Ok(service_rights.within(&user_rights))
+        let limit = adapt(policy).and_then(|policy| for_user(&policy, user));
+        let limit = limit.map_err(|why| format!("its policy {why}"))?;
+        rights.limit = Some((format!("limit@{id}"), limit));
+        Ok(rights)
+    }
+}
+
+impl Rights {
+    /// Returns the policies that the key names, with their names.
+    fn named(&self) -> impl Iterator<Item = (&String, &Policy)> {
+        let limit = self.limit.iter().map(|(name, policy)| (name, policy));
+        self.policies.iter().chain(limit)
+    }
+
+    /// Returns the permissions of the key, or the reason why no key can have them.
+    fn permissions(&self) -> Result<Vec<String>, String> {
+        let mut permissions = Vec::from_iter(self.is_of_root.then(|| "admin:*".to_owned()));
+        permissions.extend(self.policies.keys().map(|name| format!("policy:{name}")));
+        if permissions.is_empty() {
+            return Err("it has no policy".to_owned());
+        }
+        permissions.extend(self.limit.iter().map(|(name, _)| format!("limit:{name}")));
+        KeyScope::parse(&permissions).map_err(|error| error.to_string())?;
+        Ok(permissions)
+    }
+
+    /// Returns whether the key `id` may get some right in `bucket`.
+    fn apply_to(&self, id: &str, bucket: &str) -> bool {
+        let key = Requester {
+            name: Some(id.to_owned()),
+            ..Requester::default()
+        };
+        let mentions = |policy: &Policy| {
+            policy
+                .places(&key)
+                .iter()
+                .any(|(beginning, is_open)| match beginning.split_once('/') {
+                    Some((name, _)) => name == bucket,
+                    None => beginning == bucket || (*is_open && bucket.starts_with(beginning)),
+                })
+        };
+        (self.is_of_root || self.policies.values().any(mentions))
+            && self.limit.iter().all(|(_, limit)| mentions(limit))
     }
 }
 
@@ -223,21 +288,22 @@ pub(super) async fn issue_keys(
                 continue;
             }
         };
-        for right in &rights.unmapped {
-            import.report_loss(&subject, &format!("it lacks {right}"));
-        }
-        let permissions = match valid_permissions(&rights) {
+        let permissions = match rights.permissions() {
             Ok(permissions) => permissions,
             Err(why) => {
                 report_no_key(import, &account.id, &why).await?;
                 continue;
             }
         };
-        warn_of_opened_buckets(import, &subject, &rights, native_buckets);
+        warn_of_opened_buckets(import, &account.id, &rights, native_buckets);
 
         let summary = printable(&format!("{subject} may {}", permissions.join(" ")));
         if is_dry_run {
             import.screen.note(&summary);
+            continue;
+        }
+        if let Err(why) = store_policies(import, &rights).await? {
+            report_no_key(import, &account.id, &why).await?;
             continue;
         }
         let request = AccessKeyRequest {
@@ -265,6 +331,30 @@ pub(super) async fn issue_keys(
     Ok(())
 }
 
+/// Stores the policies that a key names. The inner error says why one was refused. No policy is
+/// replaced, because other keys may have it.
+async fn store_policies(
+    import: &Import<'_>,
+    rights: &Rights,
+) -> Result<Result<(), String>, CommandError> {
+    for (name, policy) in rights.named() {
+        let request = PolicyRequest {
+            document: policy.text().to_owned(),
+            keep: true,
+        };
+        let path = format!("/-/policies/{}", escaped(name));
+        let send = || import.client.write(Method::PUT, &path).send_json(&request);
+        match import.client.persist(send).await {
+            Ok(_) => {}
+            Err(CommandError::Failed(why) | CommandError::Conflict(why)) => {
+                return Ok(Err(format!("the policy {name} was refused: {why}")));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Ok(()))
+}
+
 /// Reports why the account `id` gets no key, and whether a key with that id exists already.
 async fn report_no_key(import: &Import<'_>, id: &str, why: &str) -> Result<(), CommandError> {
     let listing: AccessKeysResponse = import.client.json("/-/keys").await?;
@@ -280,33 +370,23 @@ async fn report_no_key(import: &Import<'_>, id: &str, why: &str) -> Result<(), C
     Ok(())
 }
 
-/// Warns if `rights` allow anything in one of `native_buckets`. `subject` names the key.
+/// Warns if `rights` allow the key `id` anything in one of `native_buckets`.
 fn warn_of_opened_buckets(
     import: &Import<'_>,
-    subject: &str,
+    id: &str,
     rights: &Rights,
     native_buckets: &[String],
 ) {
     let opened: Vec<&str> = native_buckets
         .iter()
         .map(String::as_str)
-        .filter(|name| rights.apply_to(name))
+        .filter(|name| rights.apply_to(id, name))
         .collect();
     if !opened.is_empty() {
         let message = format!(
             "its rights also cover buckets that were here before: {}. A setup file can narrow them",
             opened.join(", ")
         );
-        import.warn_once(&format!("warning: {subject}"), &message);
+        import.warn_once(&format!("warning: key {id}"), &message);
     }
-}
-
-/// Returns `rights` as the permissions of a key, or the reason why no key can have them.
-fn valid_permissions(rights: &Rights) -> Result<Vec<String>, String> {
-    let permissions = rights.permissions();
-    if permissions.is_empty() {
-        return Err("its policies allow nothing that a key can have".to_owned());
-    }
-    KeyScope::parse(&permissions).map_err(|error| error.to_string())?;
-    Ok(permissions)
 }

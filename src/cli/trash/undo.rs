@@ -58,10 +58,12 @@ async fn describe_access(client: &Client) -> Option<&'static str> {
             "this node is open, so everybody can read the trash; `gossip-cdn trash empty PATH` \
              erases files for good",
         ),
-        CallerKind::Issued if !caller.may.iter().any(|right| right == "admin") => {
+        CallerKind::Issued | CallerKind::Role
+            if !caller.may.iter().any(|right| right == "admin") =>
+        {
             Some("restoring files from the trash needs a key with the admin right")
         }
-        CallerKind::Issued | CallerKind::Admin | CallerKind::Root => None,
+        CallerKind::Issued | CallerKind::Role | CallerKind::Admin | CallerKind::Root => None,
     }
 }
 

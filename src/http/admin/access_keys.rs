@@ -4,7 +4,7 @@
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
+use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::access::{
     AccessKeyRequest, AccessKeyResponse, AccessKeysResponse, CallerKind, CallerResponse, KeyState,
@@ -13,11 +13,11 @@ use gossip_cdn_schema::access::{
 use gossip_cdn_schema::time::{parse_rfc3339, rfc3339};
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::request::{Action, note};
-use gossip_cdn_service::auth::{ChosenKey, KeyRequest, Principal, SessionKey};
+use gossip_cdn_service::auth::{ChosenKey, Identity, KeyRequest, SessionKey};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth::may::{AnyKey, MayAdmin};
+use crate::auth::may::{AnyKey, MayManageAccess};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
 use crate::{NO_STORE, auth, uncached_json};
@@ -54,7 +54,7 @@ pub(crate) struct SessionQuery {
 )]
 #[post("/-/keys")]
 pub(crate) async fn issue(
-    _may: MayAdmin,
+    _may: MayManageAccess,
     request: HttpRequest,
     body: JsonBody<AccessKeyRequest>,
     service: Data<Service>,
@@ -62,6 +62,7 @@ pub(crate) async fn issue(
     let AccessKeyRequest {
         name,
         may,
+        policies,
         seconds,
         until,
         id,
@@ -83,7 +84,7 @@ pub(crate) async fn issue(
     };
     let key_request = KeyRequest {
         name,
-        scope: KeyScope::parse(may)?,
+        scope: KeyScope::with_policies(&may, &policies)?,
         until,
         chosen,
         bytes,
@@ -92,7 +93,7 @@ pub(crate) async fn issue(
     let key = service.issue_key(key_request).await?;
     note(&request, |details| {
         details.subject = Some(key.public_id());
-        details.change = Some(permissions(&key).join(" "));
+        details.change = Some(key.scope.entries().join(" "));
     });
     let response = AccessKeyResponse {
         secret: Some(key.secret.reveal().to_owned()),
@@ -144,7 +145,7 @@ fn expiry_of(
 )]
 #[get("/-/keys")]
 pub(crate) async fn list_access_keys(
-    _may: MayAdmin,
+    _may: MayManageAccess,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let issued = service.issued_keys()?;
@@ -178,7 +179,7 @@ pub(crate) async fn list_access_keys(
 )]
 #[delete("/-/keys/{id}")]
 pub(crate) async fn revoke(
-    _may: MayAdmin,
+    _may: MayManageAccess,
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -257,47 +258,31 @@ pub(crate) async fn end_session(
     responses((status = 200, description = "The key's id and permissions", body = CallerResponse)),
 )]
 #[get("/-/whoami")]
-pub(crate) async fn whoami(AnyKey(principal): AnyKey, service: Data<Service>) -> HttpResponse {
-    let settings = &service.settings;
-    let (kind, id) = match &principal {
-        Principal::Admin | Principal::AdminSession => {
-            let id = settings.admin_key.as_ref().map(|key| key.id.clone());
-            (CallerKind::Admin, id)
+pub(crate) async fn whoami(
+    AnyKey(principal): AnyKey,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let kind = match principal.identity {
+        Identity::Admin | Identity::AdminSession => CallerKind::Admin,
+        Identity::Root => CallerKind::Root,
+        Identity::Issued(_) => CallerKind::Issued,
+        Identity::Subject(_) => CallerKind::Role,
+        Identity::Everybody | Identity::Anonymous | Identity::Link(_) | Identity::Rejected(_) => {
+            CallerKind::Open
         }
-        Principal::Root => {
-            let id = settings.root_key.as_ref().map(|key| key.id.clone());
-            (CallerKind::Root, id)
-        }
-        Principal::Issued(key) => (CallerKind::Issued, Some(key.public_id())),
-        Principal::Everybody
-        | Principal::Anonymous
-        | Principal::Link(_)
-        | Principal::Rejected(_) => (CallerKind::Open, None),
     };
-    // Only issued keys have limited permissions. Every other caller that gets here is an admin.
-    let may = match principal.issued_key() {
-        Some(key) => permissions(key),
-        None => vec![Right::Admin.name().to_owned()],
-    };
-    let name = match principal.issued_key() {
-        Some(key) if !key.name.is_empty() => Some(key.name.clone()),
-        Some(_) | None => None,
-    };
-    uncached_json(CallerResponse {
+    let key_name = principal.issued_key().map(|key| key.name.as_str());
+    let person_name = principal.subject().and_then(|subject| {
+        let mut names = ["email", "preferred_username", "name"].into_iter();
+        names.find_map(|name| subject.claims.get(name)?.text())
+    });
+    let name = key_name.or(person_name).filter(|name| !name.is_empty());
+    Ok(uncached_json(CallerResponse {
         kind,
-        name,
-        id,
-        may,
-    })
-}
-
-/// Returns the permissions of `key` as text.
-fn permissions(key: &IssuedKey) -> Vec<String> {
-    key.scope
-        .permissions()
-        .iter()
-        .map(ToString::to_string)
-        .collect()
+        name: name.map(str::to_owned),
+        id: service.public_id_of(&principal.identity),
+        may: service.approximate_permissions(&principal)?,
+    }))
 }
 
 /// Describes `key` without its secret. `used_bytes` is reported only if the key has a quota.
@@ -306,7 +291,7 @@ fn describe(key: &IssuedKey, used_bytes: u64, validity: Result<(), Invalid>) -> 
         id: key.public_id(),
         secret: None,
         name: key.name.clone(),
-        may: permissions(key),
+        may: key.scope.entries(),
         until: (key.until != NEVER).then(|| rfc3339(key.until)),
         bytes: key.bytes,
         used: key.bytes.is_some().then_some(used_bytes),

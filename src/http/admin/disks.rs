@@ -6,7 +6,7 @@ use gossip_cdn_schema::status::disks::{DiskArgument, DisksResponse};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth::may::{MayAdmin, MayRead, Membership};
+use crate::auth::may::{MayAdmin, MayReadNode, Membership};
 use crate::errors::{HttpError, bad_query};
 use crate::uncached_json;
 
@@ -37,7 +37,7 @@ impl DiskQuery {
     responses((status = 200, description = "The disks, by their paths", body = DisksResponse)),
 )]
 #[get("/-/disks")]
-pub(crate) async fn list_disks(_may: MayRead, service: Data<Service>) -> HttpResponse {
+pub(crate) async fn list_disks(_may: MayReadNode, service: Data<Service>) -> HttpResponse {
     uncached_json(service.disks())
 }
 

@@ -9,7 +9,7 @@ use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::note;
 use gossip_cdn_service::{Error, Service};
 
-use crate::auth::may::{MayAdmin, MayRead};
+use crate::auth::may::{MayAdmin, MayReadNode};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
 use crate::{errors, uncached_json};
@@ -21,7 +21,7 @@ use crate::{errors, uncached_json};
 )]
 #[get("/-/dns")]
 pub(crate) async fn show_dns(
-    _may: MayRead,
+    _may: MayReadNode,
     dns: Data<Dns>,
     ready: Data<Ready>,
     service: Data<Service>,
@@ -37,7 +37,7 @@ pub(crate) async fn show_dns(
 )]
 #[get("/-/dns/delegation")]
 pub(crate) async fn check_delegation(
-    _may: MayRead,
+    _may: MayReadNode,
     dns: Data<Dns>,
     ready: Data<Ready>,
     service: Data<Service>,

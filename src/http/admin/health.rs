@@ -18,7 +18,7 @@ use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
 use serde::Deserialize;
 
-use crate::auth::may::MayRead;
+use crate::auth::may::MayReadNode;
 use crate::errors::HttpError;
 use crate::links::base_url_of;
 use crate::syntax::flags::is_set;
@@ -62,7 +62,7 @@ pub(crate) struct AtRiskQuery {
 )]
 #[get("/-/health")]
 pub(crate) async fn health(
-    _may: MayRead,
+    _may: MayReadNode,
     query: Query<HealthQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -126,7 +126,7 @@ fn summary(report: Option<HealthReport>, is_counting: bool, now: WallTime) -> St
 )]
 #[get("/-/health/files")]
 pub(crate) async fn at_risk(
-    _may: MayRead,
+    _may: MayReadNode,
     request: HttpRequest,
     query: Query<AtRiskQuery>,
     service: Data<Service>,

@@ -8,7 +8,7 @@ use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::Introduced;
 
-use crate::auth::may::{MayAdmin, MayRead, Membership};
+use crate::auth::may::{MayAdmin, MayReadNode, Membership};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
 use crate::uncached_json;
@@ -20,7 +20,7 @@ use crate::uncached_json;
 )]
 #[get("/-/members")]
 pub(crate) async fn members(
-    _may: MayRead,
+    _may: MayReadNode,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let members = service.members().await?;

@@ -7,7 +7,7 @@ use gossip_cdn_schema::map::Map;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::Service;
 
-use crate::auth::may::MayRead;
+use crate::auth::may::MayReadNode;
 use crate::errors::HttpError;
 use crate::uncached_json;
 
@@ -28,7 +28,7 @@ use crate::uncached_json;
 )]
 #[get("/-/network")]
 pub(crate) async fn network(
-    _may: MayRead,
+    _may: MayReadNode,
     service: Data<Service>,
     ready: Data<Ready>,
 ) -> Result<HttpResponse, HttpError> {

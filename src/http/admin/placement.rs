@@ -8,7 +8,7 @@ use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_service::Service;
 use serde::Deserialize;
 
-use crate::auth::may::{MayAdmin, MayRead, Membership};
+use crate::auth::may::{MayAdmin, MayReadNode, Membership};
 use crate::errors::{HttpError, bad_query};
 use crate::uncached_json;
 
@@ -41,7 +41,7 @@ pub(crate) struct PlacementQuery {
 )]
 #[get("/-/placement")]
 pub(crate) async fn placement(
-    _may: MayRead,
+    _may: MayReadNode,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     Ok(uncached_json(service.placement().await?))

@@ -8,7 +8,7 @@ use gossip_cdn_service::Service;
 use gossip_cdn_setup::Plan;
 use serde::Deserialize;
 
-use crate::auth::may::MayAdmin;
+use crate::auth::may::MayManageAccess;
 use crate::body::JsonBody;
 use crate::errors::HttpError;
 use crate::uncached_json;
@@ -32,7 +32,7 @@ pub(crate) struct ApplyQuery {
 )]
 #[get("/-/setup")]
 pub(crate) async fn export(
-    _may: MayAdmin,
+    _may: MayManageAccess,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     Ok(uncached_json(gossip_cdn_setup::export(&service).await?))
@@ -55,7 +55,7 @@ pub(crate) async fn export(
 )]
 #[put("/-/setup")]
 pub(crate) async fn apply(
-    _may: MayAdmin,
+    _may: MayManageAccess,
     request: HttpRequest,
     query: Query<ApplyQuery>,
     JsonBody(setup): JsonBody<Setup>,

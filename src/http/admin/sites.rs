@@ -8,7 +8,7 @@ use actix_web::{HttpRequest, HttpResponse, delete, get, patch, post, put};
 use gossip_cdn_cache::Worker;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings, StoredSite};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::site::admin::{
     ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse,
@@ -24,7 +24,7 @@ use gossip_cdn_sites::admission::{
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
 
-use crate::auth::may::{May, MayAdmin, MayCreate, MayRead, PartOfBucket, WholeBucket};
+use crate::auth::may::{May, MayAdmin, MayCreate, MayReadNode, PartOfBucket, WholeBucket};
 use crate::blobs::upload::content_type;
 use crate::body::{self, JsonBody};
 use crate::errors::HttpError;
@@ -90,7 +90,7 @@ pub(crate) struct RollbackQuery {
     responses((status = 200, description = "The host names", body = SitesResponse)),
 )]
 #[get("/-/sites")]
-pub(crate) async fn sites(_may: MayRead, service: Data<Service>) -> HttpResponse {
+pub(crate) async fn sites(_may: MayReadNode, service: Data<Service>) -> HttpResponse {
     let mut listed = Vec::new();
     for (domain, record) in service.sites.by_domain() {
         let settings = &record.settings;
@@ -457,7 +457,7 @@ fn name_for_admin(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
     request: &HttpRequest,
 ) -> Result<String, Error> {
-    auth::check(request, Right::Admin, Resource::Node)?;
+    auth::check(request, Action::Admin, Resource::Node)?;
     Ok(name)
 }
 
@@ -505,6 +505,8 @@ async fn update_site(
 ) -> Result<HttpResponse, HttpError> {
     let service = auth::service_of(request)?;
     let principal = auth::principal(request);
+    // A site can publish the files of its bucket.
+    service.authorize_unless_denied(&principal, Action::PutBucketAcl, Resource::Bucket(name))?;
     // Applies `change` to the settings of the site's bucket, and checks that the result may be
     // stored.
     let configure = |config: &mut BucketConfig| {

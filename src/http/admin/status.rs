@@ -10,7 +10,7 @@ use gossip_cdn_service::admin::StatusContext;
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_sites::Sites;
 
-use crate::auth::may::{MayCreate, MayRead};
+use crate::auth::may::{MayCreateBlob, MayReadNode};
 use crate::errors::HttpError;
 use crate::{State, auth, uncached_json};
 
@@ -21,8 +21,8 @@ use crate::{State, auth, uncached_json};
 )]
 #[get("/-/status")]
 pub(crate) async fn status(
-    may_read: Result<MayRead, HttpError>,
-    may_write: Option<MayCreate>,
+    may_read: Result<MayReadNode, HttpError>,
+    may_write: Option<MayCreateBlob>,
     request: HttpRequest,
     service: Data<Service>,
     ready: Data<Ready>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{FromRequest as _, HttpRequest, HttpResponse, delete, get, put};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::owner::access_log::AccessLog;
 use gossip_cdn_runtime::owner_calls::read_question;
 use gossip_cdn_schema::site::requests::{AccessLogsResponse, TailQuery, TailResponse};
@@ -145,7 +145,7 @@ pub(crate) async fn put_access_log(
     request: HttpRequest,
     JsonBody(log): JsonBody<AccessLog>,
 ) -> Result<HttpResponse, HttpError> {
-    auth::check(&request, Right::Admin, Resource::Bucket(&log.to))?;
+    auth::check(&request, Action::Admin, Resource::Bucket(&log.to))?;
     let (traffic, service, _) = state_of(&request).await?;
     Box::pin(service.set_access_log(&auth::principal(&request), &name, &log)).await?;
     traffic.refresh_logs(&service);

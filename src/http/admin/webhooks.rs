@@ -12,7 +12,7 @@ use gossip_cdn_server::exposition::Samples;
 use gossip_cdn_service::Service;
 use prometheus_client::registry::Registry;
 
-use crate::auth::may::{MayAdmin, MayRead};
+use crate::auth::may::{MayAdmin, MayReadNode};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
 use crate::uncached_json;
@@ -24,7 +24,7 @@ use crate::uncached_json;
 )]
 #[get("/-/webhooks")]
 pub(crate) async fn list_webhooks(
-    _may: MayRead,
+    _may: MayReadNode,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     Ok(uncached_json(WebhooksResponse {

@@ -10,21 +10,27 @@ use actix_web::dev::Payload;
 use actix_web::{FromRequest, HttpMessage as _, HttpRequest};
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::BlobId;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_service::Error;
-use gossip_cdn_service::auth::{Exposure, Principal, Resource};
+use gossip_cdn_service::auth::{Exposure, Identity, Principal, Resource};
 
 use super::{allow, check, check_fresh, principal};
 use crate::errors::HttpError;
 use crate::key_path::{KeyPath, bucket_name};
 
-/// Proves that the client has a right on a target. `RIGHT` is an index into [`Right::ALL`].
-pub(crate) struct May<const RIGHT: usize, T>(pub(crate) T);
-pub(crate) type MayRead<T = WholeNode> = May<{ Right::Read as usize }, T>;
-pub(crate) type MayCreate<T = WholeNode> = May<{ Right::Create as usize }, T>;
-pub(crate) type MayDelete<T = WholeNode> = May<{ Right::Delete as usize }, T>;
-pub(crate) type MayAdmin<T = WholeNode> = May<{ Right::Admin as usize }, T>;
-pub(crate) type MayReadMetrics = May<{ Right::Metrics as usize }, WholeNode>;
+/// Proves that the client may do something on a target. `ACTION` is an index into [`Action::ALL`].
+pub(crate) struct May<const ACTION: usize, T>(pub(crate) T);
+pub(crate) type MayReadNode = May<{ Action::ReadNode as usize }, WholeNode>;
+pub(crate) type MayCreateBlob = May<{ Action::CreateBlob as usize }, WholeNode>;
+pub(crate) type MayReadMetrics = May<{ Action::Metrics as usize }, WholeNode>;
+pub(crate) type MayManageAccess = May<{ Action::ManageAccess as usize }, WholeNode>;
+pub(crate) type MayAdmin<T = WholeNode> = May<{ Action::Admin as usize }, T>;
+pub(crate) type MayRead<T> = May<{ Action::GetObject as usize }, T>;
+pub(crate) type MayCreate<T> = May<{ Action::CreateObject as usize }, T>;
+pub(crate) type MayDelete<T> = May<{ Action::DeleteObject as usize }, T>;
+pub(crate) type MaySeeBucket = May<{ Action::HeadBucket as usize }, PartOfBucket>;
+pub(crate) type MayCreateBucket = May<{ Action::CreateBucket as usize }, PartOfBucket>;
+pub(crate) type MayDeleteBucket = May<{ Action::DeleteBucket as usize }, WholeBucket>;
 
 /// Proves that the client has a key of any scope. The route must check each thing that it shows or
 /// changes.
@@ -150,7 +156,7 @@ fn parsed<T: Clone + 'static>(request: &HttpRequest) -> Result<T, Error> {
         .ok_or(Error::UnknownPath)
 }
 
-impl<const RIGHT: usize, T: Target + 'static> FromRequest for May<RIGHT, T> {
+impl<const ACTION: usize, T: Target + 'static> FromRequest for May<ACTION, T> {
     type Error = HttpError;
     type Future = LocalBoxFuture<'static, Result<Self, HttpError>>;
 
@@ -164,18 +170,19 @@ impl<const RIGHT: usize, T: Target + 'static> FromRequest for May<RIGHT, T> {
     }
 }
 
-impl<const RIGHT: usize, T: Target> May<RIGHT, T> {
+impl<const ACTION: usize, T: Target> May<ACTION, T> {
     /// Takes the target from the request, and checks that the client has the right on it.
     async fn prove(request: &HttpRequest) -> Result<Self, Error> {
         let target = T::of(request)?;
-        let right = Right::ALL[RIGHT];
+        let action = Action::ALL[ACTION];
         // A check that depends on stored state must first let this node catch up. That includes a
         // write by GUID, because only the blob's record says to which bucket and key it belongs.
-        let reads_record = right == Right::Read || matches!(target.resource(), Resource::Blob(_));
+        let is_read = action.is_reading();
+        let reads_record = is_read || matches!(target.resource(), Resource::Blob(_));
         if reads_record {
-            check_fresh(request, right, target.resource()).await?;
+            check_fresh(request, action, target.resource()).await?;
         } else {
-            check(request, right, target.resource())?;
+            check(request, action, target.resource())?;
         }
         Ok(Self(target))
     }
@@ -190,7 +197,7 @@ impl FromRequest for AnyKey {
         if let Err(denial) = principal.require_key() {
             return ready(Err(denial.into()));
         }
-        let exposure = if matches!(principal, Principal::Everybody) {
+        let exposure = if matches!(principal.identity, Identity::Everybody) {
             Exposure::Public
         } else {
             Exposure::Private

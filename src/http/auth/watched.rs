@@ -32,7 +32,7 @@ impl<S> Watched<S> {
         service: &Data<Service>,
     ) -> Result<Self, Error> {
         // An open node has no access keys, so there is nothing to watch.
-        let has_key = service.settings.is_locked && super::principal(request).require_key().is_ok();
+        let has_key = service.settings.is_locked && super::principal(request).has_key();
         let key = has_key.then(|| super::key_id(request));
         let _permit = service.pools.admit_stream(client_of(request))?;
         Ok(Self {

@@ -399,7 +399,8 @@ impl Download<'_> {
 
         // The access check may already have begun to fetch the content.
         let prefetch = request.extensions_mut().remove();
-        match service.read(found.with(prefetch), plan_read).await {
+        let reader = principal(request);
+        match service.read(&reader, found.with(prefetch), plan_read).await {
             Ok((found, plan, opened)) => Ok(self.response_with_body(&found, plan, opened, now)),
             Err(EarlyExit::Response(response)) => Ok(response),
             Err(EarlyExit::Failed(error)) => Err(error),
@@ -412,7 +413,7 @@ impl Download<'_> {
             .is_none_or(|name| found.payload.file_name() == Some(name))
     }
 
-    /// Checks the client's right, the file name and the preconditions against the version `found`.
+    /// Checks the file name and the preconditions against the version `found`.
     ///
     /// Returns the response if it is a 304 or answers a `HEAD`, and `None` if the content must be
     /// read.
@@ -422,8 +423,6 @@ impl Download<'_> {
         preconditions: &Preconditions,
         now: WallTime,
     ) -> Result<Option<HttpResponse>, Error> {
-        self.service
-            .authorize_version(&principal(self.request), found)?;
         if !self.matches_file_name(found) {
             return Err(file_name_mismatch());
         }
@@ -608,10 +607,9 @@ pub(crate) async fn send_whole(
     policy: ContentPolicy,
     status: StatusCode,
 ) -> Result<Option<HttpResponse>, Error> {
-    let Some((found, opened)) = service.read_live(blob).await? else {
+    let Some((found, opened)) = service.read_live(&principal(request), blob).await? else {
         return Ok(None);
     };
-    service.authorize_version(&principal(request), &found)?;
 
     let representation = Representation {
         blob,

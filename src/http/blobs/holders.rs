@@ -11,7 +11,7 @@ use qrcode::QrCode;
 use qrcode::render::svg;
 
 use crate::auth::link_query;
-use crate::auth::may::{May, MayRead};
+use crate::auth::may::{May, MayRead, MayReadNode};
 use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
 use crate::generated;
@@ -40,7 +40,7 @@ use crate::uncached_json;
 pub(crate) async fn holders(
     // The response names members, so the client also needs the read right on the node, which no
     // shared link gives.
-    _may: MayRead,
+    _may: MayReadNode,
     May(blob): MayRead<BlobId>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {

@@ -7,7 +7,7 @@ use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{ListQuery, Order, Which};
 use serde::Deserialize;
 
-use crate::auth::may::MayRead;
+use crate::auth::may::MayReadNode;
 use crate::errors::{HttpError, bad_query};
 use crate::links::base_url_of;
 use crate::syntax::flags::is_set;
@@ -54,7 +54,7 @@ pub(crate) struct ListParams {
 )]
 #[get("/blobs")]
 pub(crate) async fn list(
-    _may: MayRead,
+    _may: MayReadNode,
     request: HttpRequest,
     params: Query<ListParams>,
     service: Data<Service>,

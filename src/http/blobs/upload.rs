@@ -18,7 +18,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::io::Written;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::{Blob, MAX_TEXT, PayloadKind};
 use gossip_cdn_protocol::{BlobId, Payload as PayloadRecord, Sha256Digest, VersionId, wire};
@@ -36,7 +36,7 @@ use gossip_cdn_service::media::{TypeDetector, bad_media_type};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth::may::{May, MayCreate};
+use crate::auth::may::{May, MayCreate, MayCreateBlob};
 use crate::errors::{bad_query, refuse_upload};
 use crate::syntax::digests;
 use crate::syntax::disposition::clean_name;
@@ -216,7 +216,11 @@ impl Upload {
     responses(Uploaded),
 )]
 #[put("/{file_name}")]
-pub(crate) async fn put_named(_may: MayCreate, name: Path<String>, upload: Upload) -> HttpResponse {
+pub(crate) async fn put_named(
+    _may: MayCreateBlob,
+    name: Path<String>,
+    upload: Upload,
+) -> HttpResponse {
     if upload.request.path() == "/blobs" {
         let detail = "/blobs is a reserved path. Use PUT / to create a blob, or PUT /?name=blobs \
                       to create one with that name.";
@@ -237,7 +241,7 @@ pub(crate) async fn put_named(_may: MayCreate, name: Path<String>, upload: Uploa
     responses(Uploaded),
 )]
 #[put("/")]
-pub(crate) async fn put_unnamed(_may: MayCreate, upload: Upload) -> HttpResponse {
+pub(crate) async fn put_unnamed(_may: MayCreateBlob, upload: Upload) -> HttpResponse {
     upload.store(Target::default()).await
 }
 
@@ -251,7 +255,7 @@ pub(crate) async fn put_unnamed(_may: MayCreate, upload: Upload) -> HttpResponse
     responses(Uploaded),
 )]
 #[post("/blobs")]
-pub(crate) async fn post(_may: MayCreate, upload: Upload) -> HttpResponse {
+pub(crate) async fn post(_may: MayCreateBlob, upload: Upload) -> HttpResponse {
     let declared = content_type(upload.request.headers()).unwrap_or_default();
     let is_form = declared.is_some_and(|text| essence(text) == "multipart/form-data");
     if is_form {
@@ -491,7 +495,7 @@ fn metadata_of(
     // upload inherit the old name and type, which the response would reveal.
     let is_write_only = target.blob.is_some() && !auth::may_read_target(request);
     if is_write_only && query.public.is_some() && query.is_public(service, None)? {
-        return Err(Denial::Lacks(Right::Read).into());
+        return Err(Denial::Lacks(Action::GetObject).into());
     }
     let inherits_from = if is_write_only {
         None
@@ -546,9 +550,9 @@ async fn restore(
         request, service, ..
     } = upload;
     let mut body = upload.body.clone();
-    auth::check(request, Right::Write, Resource::Blob(blob))?;
+    auth::check(request, Action::PutObject, Resource::Blob(blob))?;
     // The response describes the restored version, which the client has not sent.
-    auth::check(request, Right::Read, Resource::Blob(blob))?;
+    auth::check(request, Action::GetObject, Resource::Blob(blob))?;
     let version = version.parse::<VersionId>()?;
     service.authorize_rewrite(&auth::principal(request), blob, version)?;
     let options = write_options(request.headers(), copies)?;

@@ -3,7 +3,7 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::{BlobId, NodeId};
 use gossip_cdn_schema::blobs::conflicts::{explain, names_in};
 use gossip_cdn_schema::blobs::{LiveVersion, Versions};
@@ -11,7 +11,7 @@ use gossip_cdn_schema::links::link_of;
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::{Error, Service};
 
-use crate::auth::may::{May, MayRead};
+use crate::auth::may::{May, MayRead, MayReadNode};
 use crate::blobs::download::StaleQuery;
 use crate::errors::HttpError;
 use crate::links::base_url_of;
@@ -36,7 +36,7 @@ use crate::links::base_url_of;
 #[get("/blobs/{id}/versions")]
 pub(crate) async fn versions(
     May(blob): MayRead<BlobId>,
-    may_see_members: Option<MayRead>,
+    may_see_members: Option<MayReadNode>,
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -70,7 +70,11 @@ pub(crate) async fn versions(
         reason: explain(&record, label),
         names: names_in(&record, label),
         public: !service.settings.is_locked
-            || service.allows(&Principal::Anonymous, Right::Read, Resource::Blob(blob)),
+            || service.allows(
+                &Principal::ANONYMOUS,
+                Action::GetObject,
+                Resource::Blob(blob),
+            ),
         acl: acl.map(|acl| acl.name().to_owned()),
         versions: record
             .versions()

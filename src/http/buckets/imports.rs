@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get, put};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::import::ImportState;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_schema::buckets::import::{ComparedPage, ExistingBucket, ImportsResponse};
@@ -45,7 +45,7 @@ pub(crate) async fn list_imports(
         .buckets_of(&principal, &auth::freshness(&request), "", "", usize::MAX)
         .await?;
     buckets
-        .retain(|bucket| service.allows(&principal, Right::Admin, Resource::Bucket(&bucket.name)));
+        .retain(|bucket| service.allows(&principal, Action::Admin, Resource::Bucket(&bucket.name)));
 
     let mut response = ImportsResponse {
         imports: BTreeMap::new(),

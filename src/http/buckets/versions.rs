@@ -2,7 +2,7 @@
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get, post};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::archive::Versioning;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_schema::blobs::written;
@@ -16,7 +16,7 @@ use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
 
 use super::bad_settings;
-use crate::auth::may::{AnyKey, May, MayCreate, MayDelete, MayRead, PartOfBucket};
+use crate::auth::may::{AnyKey, May, MayCreate, MayDelete, MaySeeBucket, PartOfBucket};
 use crate::blobs::list::page_limit;
 use crate::errors::{HttpError, bad_query};
 use crate::{auth, uncached_json};
@@ -62,8 +62,8 @@ pub(crate) struct VersionQuery {
 )]
 #[get("/-/versions/{bucket}")]
 pub(crate) async fn list_versions(
-    AnyKey(principal): AnyKey,
-    May(PartOfBucket(name)): MayRead<PartOfBucket>,
+    _key: AnyKey,
+    May(PartOfBucket(name)): MaySeeBucket,
     request: HttpRequest,
     query: Query<VersionsQuery>,
     service: Data<Service>,
@@ -75,11 +75,8 @@ pub(crate) async fn list_versions(
         limit,
     } = &*query;
     let freshness = auth::freshness(&request);
-    service.authorize_private(
-        &principal,
-        Right::List,
-        Resource::Listing(service.buckets.owner, &name, prefix),
-    )?;
+    let listing = Resource::Listing(service.buckets.owner, &name, prefix);
+    auth::check_list(&request, Action::ListBucketVersions, listing, "", *limit)?;
     service.buckets.find(&freshness, &name).await?;
 
     let query = KeyQuery {

@@ -19,7 +19,7 @@ use serde::Deserialize;
 
 use crate::State;
 use crate::auth::Watched;
-use crate::auth::may::MayRead;
+use crate::auth::may::MayReadNode;
 use crate::errors::HttpError;
 
 /// Where a stream begins.
@@ -61,7 +61,7 @@ pub(crate) struct Start {
 )]
 #[get("/-/messages/stream")]
 pub(crate) async fn follow(
-    _may: MayRead,
+    _may: MayReadNode,
     request: HttpRequest,
     start: Query<Start>,
     service: Data<Service>,

@@ -15,7 +15,7 @@ use actix_web::web::{Data, Payload};
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_cache::Worker;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::{Action, Policy};
 use gossip_cdn_schema::site::redirects::Route;
 use gossip_cdn_schema::site::{Rules, Series};
 use gossip_cdn_server::content_policy::ContentPolicy;
@@ -210,7 +210,7 @@ impl SiteBucket<'_> {
         if auth::carried_link(request).is_some() {
             // No rules apply, because a redirect or a header could pass the link on to another
             // server.
-            auth::check_fresh(request, Right::Read, path.resource()).await?;
+            auth::check_fresh(request, Action::GetObject, path.resource()).await?;
             return super::respond(request, service, path, ContentPolicy::Site).await;
         }
 
@@ -219,7 +219,7 @@ impl SiteBucket<'_> {
             Route::File(key) | Route::Rewrite(key, _) => path.with_key(key.clone()),
             Route::Redirect(..) | Route::Proxy(_) | Route::NotFound => path.clone(),
         };
-        auth::check_fresh(request, Right::Read, target.resource()).await?;
+        auth::check_fresh(request, Action::GetObject, target.resource()).await?;
 
         let mut response = match &route {
             Route::Redirect(location, status) => redirect(location, *status),
@@ -269,7 +269,7 @@ impl SiteBucket<'_> {
         let principal = auth::principal(request);
         let may_read = |key: &str| {
             let object = Resource::Object(path.owner, &path.bucket, key);
-            service.allows(&principal, Right::Read, object)
+            service.allows(&principal, Action::GetObject, object)
         };
         let rules = service.rules(&path.bucket, may_read).await?;
 
@@ -283,6 +283,14 @@ impl SiteBucket<'_> {
         let route = with_asked(request, &name.host, |asked| {
             rules.redirects.route(asked, has_file, is_carried)
         });
+        if !matches!(route, Route::File(_)) {
+            // Another visitor may get the file itself, so no cache may give them this answer.
+            let bucket = service.buckets.bucket(&path.bucket)?;
+            let policy = bucket.as_ref().and_then(|it| it.config.policy.as_ref());
+            if policy.is_some_and(Policy::depends_on_circumstances) {
+                auth::allow(request, Exposure::Shared);
+            }
+        }
         Ok((rules, route))
     }
 

@@ -8,7 +8,7 @@
 //!    names.
 
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::keys::escaped;
@@ -237,7 +237,7 @@ fn may_list_parent(service: &Service, reader: &Principal, folder: &KeyPath) -> b
     // Cut off the last segment, so that `a/b` becomes `a/`.
     let parent = without_slash.trim_end_matches(|letter| letter != '/');
     let listing = Resource::Listing(folder.owner, &folder.bucket, parent);
-    service.allows(reader, Right::Read, listing)
+    service.allows(reader, Action::ListBucket, listing)
 }
 
 /// Wraps list items in a card. Renders nothing if there are no items.

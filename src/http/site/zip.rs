@@ -204,22 +204,15 @@ impl Archive {
         name: String,
     ) -> io::Result<()> {
         let blob = self.folder.with_key(key.to_owned()).id();
-        let (found, opened) = match self.service.read_live(blob).await {
+        let (found, opened) = match self.service.read_live(&self.principal, blob).await {
             Ok(Some(file)) => file,
-            Ok(None) => return Ok(()),
+            // A public folder may have private objects, which another owner hides.
+            Ok(None) | Err(Error::Denied(_) | Error::UnknownPath) => return Ok(()),
             Err(error) => {
                 let (_kind, _code, detail) = error.describe();
                 return Err(io::Error::other(detail));
             }
         };
-        // A public folder may have private objects.
-        if self
-            .service
-            .authorize_version(&self.principal, &found)
-            .is_err()
-        {
-            return Ok(());
-        }
         let size = found.payload.size;
         let modified = found.date().min(self.service.now());
         // Release any read transaction of the store before waiting for the client.

@@ -12,9 +12,9 @@ pub struct PublicAccessBlock {
     pub block_acls: bool,
     /// Keeps objects, prefixes and the bucket private, even if they were made public.
     pub ignore_acls: bool,
-    /// Refuses a policy.
+    /// Refuses a policy that allows everybody something.
     pub block_policy: bool,
-    /// Suspends the policy that the bucket has.
+    /// Suspends what the bucket's policy allows everybody.
     pub ignore_policy: bool,
 }
 

@@ -8,8 +8,8 @@ use super::access::PublicAccessBlock;
 use super::cors::CorsRules;
 use super::events::EventRule;
 use super::lifecycle::Lifecycle;
-use super::policy::{Policy, matches_any};
 use super::site::{FileSource, StoredSite};
+use crate::grant::policy::{Action, Policy, Query, Requester, Target, Truth, decide};
 use crate::is_default;
 use crate::object::archive::Versioning;
 use crate::object::import::ImportState;
@@ -35,7 +35,7 @@ pub struct BucketConfig {
     /// still apply.
     #[serde(skip_serializing_if = "is_default")]
     pub ignores_acls: bool,
-    /// The policy as it was set. See [`Self::policy_in_force`].
+    /// The policy. The public access block may suspend what it allows everybody.
     #[serde(skip_serializing_if = "is_default")]
     pub policy: Option<Policy>,
     /// The public access block as it was set. See [`Self::access_block`].
@@ -95,45 +95,36 @@ pub struct BucketConfig {
 }
 
 impl BucketConfig {
-    /// Returns whether everybody may read all objects whose keys start with `key`, because of a
-    /// public prefix in the settings or because of the bucket policy.
-    pub fn is_public(&self, key: &str) -> bool {
-        // S3's `IgnorePublicAcls` suspends the public prefixes of the settings too.
-        if self.has_public_prefix(key) && !self.access_block().ignore_acls {
-            return true;
-        }
-        let mut policy_prefixes = self.policy_in_force().prefixes();
-        policy_prefixes.any(|prefix| key.starts_with(prefix))
+    /// Returns whether a client without a key may do `action` on `target`, in all, some or no
+    /// circumstances. `acl` is that of the object.
+    pub fn allows_everybody(&self, action: Action, target: Target<'_>, acl: Option<Acl>) -> Truth {
+        let query = Query {
+            action,
+            target,
+            bucket: self,
+            acl,
+            circumstances: None,
+        };
+        decide(&query, &Requester::default()).allowed
     }
 
-    /// Returns whether everybody may read the object with exactly that key.
-    pub fn is_public_key(&self, key: &str) -> bool {
-        self.is_public(key) || matches_any(&self.policy_in_force().read, key)
+    /// Returns whether everybody may read `object` if it is the current version of its key.
+    pub fn publishes(&self, object: &Object) -> Truth {
+        let target = Target::Object(&object.bucket, &object.key);
+        self.allows_everybody(Action::GetObject, target, object.acl)
     }
 
-    /// Returns whether everybody may read that version of an object.
+    /// Returns whether everybody may read all, some or none of the objects under `prefix` in the
+    /// bucket `name`, unless they have an ACL.
+    pub fn publishes_folder(&self, name: &str, prefix: &str) -> Truth {
+        self.allows_everybody(Action::GetObject, Target::Folder(name, prefix), None)
+    }
+
+    /// Returns whether everybody may read that version of an object, under no condition.
     pub fn is_public_version(&self, object: &Object) -> bool {
-        if object.is_archived && !self.has_public_versions(&object.key) {
-            return false;
-        }
-        self.is_public_if_current(object)
-    }
-
-    /// Returns whether a version would be public as the current version of its key. Its own ACL
-    /// takes precedence over these settings, unless they ignore public ACLs.
-    pub fn is_public_if_current(&self, object: &Object) -> bool {
-        match object.acl {
-            Some(Acl::PublicRead) => {
-                !self.access_block().ignore_acls || self.is_public_key(&object.key)
-            }
-            Some(Acl::Private) => false,
-            None => self.is_public_key(&object.key),
-        }
-    }
-
-    /// Returns whether everybody may read the earlier versions of the object `key`.
-    pub fn has_public_versions(&self, key: &str) -> bool {
-        matches_any(&self.policy_in_force().read_versions, key)
+        let target = Target::Object(&object.bucket, &object.key);
+        let allows = |action| self.allows_everybody(action, target, object.acl) == Truth::Yes;
+        allows(Action::GetObject) && (!object.is_archived || allows(Action::GetObjectVersion))
     }
 
     /// Returns whether a public prefix covers the key, whatever the policy and the public access
@@ -142,38 +133,20 @@ impl BucketConfig {
         self.public.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Returns whether everybody may list the keys that start with `prefix`.
-    pub fn is_publicly_listable(&self, prefix: &str) -> bool {
-        let is_allowed_by_settings =
-            self.is_listable && self.has_public_prefix(prefix) && !self.access_block().ignore_acls;
-        is_allowed_by_settings || matches_any(&self.policy_in_force().list, prefix)
-    }
-
-    /// Returns the prefixes under which everybody may read, by the settings or by the policy.
-    pub fn public_prefixes(&self) -> BTreeSet<String> {
-        let from_settings = self.public.iter().map(String::as_str);
-        let from_policy = self.policy_in_force().prefixes();
-        // The public access block may suspend the prefixes from the settings.
-        from_settings
-            .chain(from_policy)
-            .filter(|prefix| self.is_public(prefix))
-            .map(str::to_owned)
-            .collect()
-    }
-
-    /// Returns the policy in force. It is empty if there is none, or if the public access block
-    /// suspends it.
-    pub fn policy_in_force(&self) -> &Policy {
-        static EMPTY: Policy = Policy {
-            text: String::new(),
-            read: Vec::new(),
-            list: Vec::new(),
-            read_versions: Vec::new(),
-        };
-        if self.access_block().ignore_policy {
-            return &EMPTY;
+    /// Returns the prefixes of the bucket `name` that the settings or the policy open to everybody,
+    /// if only in part or under a condition.
+    pub fn public_prefixes(&self, name: &str) -> BTreeSet<String> {
+        let mut prefixes = BTreeSet::new();
+        if !self.access_block().ignore_acls {
+            prefixes.clone_from(&self.public);
         }
-        self.policy.as_ref().unwrap_or(&EMPTY)
+        if let Some(policy) = &self.policy
+            && !self.access_block().ignore_policy
+        {
+            prefixes.extend(policy.public_prefixes(name));
+        }
+        prefixes.retain(|prefix| self.publishes_folder(name, prefix) != Truth::No);
+        prefixes
     }
 
     /// Returns the public access block in force. By default it blocks nothing.
@@ -191,7 +164,13 @@ impl BucketConfig {
     /// Returns whether the settings make any object public, or would do so without the public
     /// access block.
     pub fn is_published(&self) -> bool {
-        !self.public.is_empty() || self.policy.is_some() || self.site.is_some()
+        !self.public.is_empty() || self.has_public_policy() || self.site.is_some()
+    }
+
+    /// Returns whether the policy allows everybody something, or would do so without the public
+    /// access block.
+    pub fn has_public_policy(&self) -> bool {
+        self.policy.as_ref().is_some_and(Policy::is_public)
     }
 
     /// Returns whether an import into the bucket is running.
@@ -262,7 +241,7 @@ impl BucketConfig {
             is_listable: self.is_listable && other.is_listable,
             allows_public_uploads: self.allows_public_uploads && other.allows_public_uploads,
             ignores_acls: self.ignores_acls || other.ignores_acls,
-            policy: keep_if_equal(self.policy, other.policy.as_ref()),
+            policy: Policy::stricter(self.policy.as_ref(), other.policy.as_ref()),
             public_access_block: combine(
                 self.public_access_block,
                 other.public_access_block,
@@ -369,7 +348,8 @@ mod tests {
     fn a_public_prefix_opens_only_the_keys_under_it() {
         let config = public("img/");
         assert_eq!(
-            ["img/a", "img/", "img", "", "a/img/"].map(|key| config.is_public(key)),
+            ["img/a", "img/", "img", "", "a/img/"]
+                .map(|key| config.is_public_version(&Object::new("box", key))),
             [true, true, false, false, false]
         );
     }

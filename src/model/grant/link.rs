@@ -99,6 +99,7 @@ impl LinkContents {
             Creator::AdminKey(_) => 0,
             Creator::RootKey(_) => 1,
             Creator::Issued(_) => 2,
+            Creator::Subject(_) => 3, // No node signs or accepts such a link.
         };
         [
             &self.nonce.to_be_bytes()[..],

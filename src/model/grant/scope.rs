@@ -1,7 +1,7 @@
-//! The scope of an access key: which rights the key has, and in which buckets.
+//! The scope of an access key or a role: the short form of a policy, and the names of further
+//! policies.
 //!
-//! A scope is a list of permissions. A request is allowed if any permission allows it; there are no
-//! deny rules.
+//! Each permission stands for statements that allow, which the evaluator judges like any others:
 //!
 //! - `read,write` gives these rights on everything: all buckets, blobs outside buckets, and
 //!   messages.
@@ -12,13 +12,19 @@
 //!   stands for all buckets.
 //! - `get,write:shop/img*` gives these rights on the objects whose keys start with `img`, but none
 //!   on the bucket itself.
+//!
+//! `policy:NAME` adds a named policy. `limit:NAME` names one that must allow each request too, like
+//! a permissions boundary at AWS.
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::grant::identity::is_identity_name;
+use crate::grant::policy::{
+    Action, ActionKind, ActionSet, Condition, Effect, Pattern, Piece, Policy, Statement,
+};
 use crate::ids::NameError;
 use crate::object::is_bucket_name;
 use crate::text_serde;
@@ -28,8 +34,9 @@ pub const MAX_PERMISSIONS: usize = 16;
 /// The maximum total length of a scope's permissions, in bytes. A full ledger must fit into one
 /// message.
 pub const MAX_SCOPE: usize = 512;
+const EXPECTED_SCOPE: &str = "a list of 1 to 16 permissions with at most 512 bytes in total";
 
-/// A kind of action that a key may be allowed to perform.
+/// A group of actions: see [`Action::right`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Right {
     /// Download, list and share. Includes [`Self::Get`], [`Self::GetTags`], [`Self::List`] and
@@ -62,7 +69,7 @@ pub enum Right {
 }
 
 /// One or more rights, and the place where they apply.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Permission {
     /// One bit for each [`Right`].
     rights: u16,
@@ -71,7 +78,7 @@ pub struct Permission {
 }
 
 /// Some buckets, or some objects in them.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Place {
     /// The name of a bucket, or the beginning of names followed by `*`.
     bucket: String,
@@ -79,10 +86,16 @@ struct Place {
     keys: String,
 }
 
-/// The permissions of a key: between 1 and [`MAX_PERMISSIONS`].
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "Vec<Permission>")]
-pub struct KeyScope(Vec<Permission>);
+/// What a key or a role may do. As text, it has at most [`MAX_PERMISSIONS`] entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "Vec<String>", into = "Vec<String>")]
+pub struct KeyScope {
+    permissions: Vec<Permission>,
+    policies: Vec<String>,
+    limits: Vec<String>,
+    /// The statements for which `permissions` stand.
+    statements: Policy,
+}
 
 impl Right {
     /// Every right.
@@ -159,12 +172,13 @@ impl Right {
 }
 
 impl Place {
-    /// Returns whether the bucket called `name` matches this place.
-    fn has_bucket(&self, name: &str) -> bool {
-        match self.bucket.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => self.bucket == name,
-        }
+    /// Returns the pattern of the bucket's name, followed by `rest`.
+    fn pattern(&self, rest: &[Piece]) -> Pattern {
+        let name = match self.bucket.strip_suffix('*') {
+            Some(prefix) => vec![Piece::Text(prefix.to_owned()), Piece::RestOfName],
+            None => vec![Piece::Text(self.bucket.clone())],
+        };
+        Pattern::of_pieces([&name, rest].concat())
     }
 
     fn prefix(&self) -> &str {
@@ -209,96 +223,129 @@ impl Permission {
     fn includes(&self, right: Right) -> bool {
         right.is_in(self.rights) || right.wider().is_some_and(|wider| self.includes(wider))
     }
+
+    /// Returns the statements for which this permission stands.
+    fn statements(&self) -> Vec<Statement> {
+        let allow = |keep: &dyn Fn(Action) -> bool, resource, conditions| Statement {
+            label: format!("the permission {self}"),
+            effect: Effect::Allow,
+            parties: Vec::new(),
+            actions: ActionSet::filter(|action| self.includes(action.right()) && keep(action)),
+            resources: vec![resource],
+            excludes_resources: false,
+            covers_node: self.within.is_none(),
+            conditions,
+        };
+        let Some(place) = &self.within else {
+            let everything = Pattern::of_pieces(vec![Piece::AnyText]);
+            return vec![allow(&|_| true, everything, Vec::new())];
+        };
+
+        let objects = place.pattern(&[Piece::Text(format!("/{}", place.prefix())), Piece::AnyText]);
+        let on_prefix = vec![Condition::on_prefix(place.prefix())];
+        let on_bucket = |action: Action| {
+            // Some clients create their bucket before every upload into their folder.
+            let may_create = action == Action::CreateBucket && !place.keys.ends_with('*');
+            action.kind() == ActionKind::Bucket && (place.keys.is_empty() || may_create)
+        };
+        let on_listing = |action: Action| {
+            // A key that only writes objects, like MinIO's `writeonly`, must not see what others
+            // upload.
+            let may_see = !place.keys.ends_with('*') || self.includes(Right::List);
+            action.kind() == ActionKind::Listing && may_see
+        };
+        vec![
+            allow(&|it| it.kind() == ActionKind::Object, objects, Vec::new()),
+            allow(&on_listing, place.pattern(&[]), on_prefix),
+            allow(&on_bucket, place.pattern(&[]), Vec::new()),
+        ]
+    }
 }
 
 impl KeyScope {
-    /// Parses a list of permissions.
-    pub fn parse<T: AsRef<str>>(
-        permissions: impl IntoIterator<Item = T>,
-    ) -> Result<Self, NameError> {
-        let mut parsed: Vec<Permission> = Vec::new();
-        for text in permissions {
-            parsed.push(text.as_ref().parse()?);
+    /// Parses a list of permissions, which must not be empty.
+    pub fn parse<T: AsRef<str>>(entries: impl IntoIterator<Item = T>) -> Result<Self, NameError> {
+        let entries = Vec::from_iter(entries.into_iter().map(|entry| entry.as_ref().to_owned()));
+        if entries.is_empty() {
+            return Err(NameError::new("", EXPECTED_SCOPE));
         }
-        Self::try_from(parsed)
+        Self::try_from(entries)
     }
 
-    /// Returns the permissions.
-    pub fn permissions(&self) -> &[Permission] {
-        &self.0
+    /// Parses the permissions in `may`, and adds the named `policies`.
+    pub fn with_policies(may: &[String], policies: &[String]) -> Result<Self, NameError> {
+        let named = policies.iter().map(|name| format!("policy:{name}"));
+        Self::parse(may.iter().cloned().chain(named))
     }
 
-    /// Returns the buckets that the permissions name. A name may end in `*`.
-    pub fn buckets(&self) -> BTreeSet<&str> {
-        self.0
-            .iter()
-            .filter_map(|permission| permission.within.as_ref())
-            .map(|place| place.bucket.as_str())
-            .collect()
+    /// Returns the entries as text.
+    pub fn entries(&self) -> Vec<String> {
+        let permissions = self.permissions.iter().map(Permission::to_string);
+        let policies = self.policies.iter().map(|name| format!("policy:{name}"));
+        let limits = self.limits.iter().map(|name| format!("limit:{name}"));
+        permissions.chain(policies).chain(limits).collect()
     }
 
-    /// Returns whether the scope has the right on everything.
-    pub fn allows_everywhere(&self, right: Right) -> bool {
-        self.places(right).any(|place| place.is_none())
+    /// Returns the policy for which the permissions stand.
+    pub fn short_form(&self) -> &Policy {
+        &self.statements
     }
 
-    /// Returns whether the scope has the right on the object `key`, and so on every object whose
-    /// key starts with `key`.
-    pub fn allows(&self, right: Right, bucket: &str, key: &str) -> bool {
-        self.allows_in(right, bucket, |place| key.starts_with(place.prefix()))
+    /// Returns the names of the policies that add rights.
+    pub fn policies(&self) -> &[String] {
+        &self.policies
     }
 
-    /// Returns whether the scope has the right on at least some keys of the bucket.
-    pub fn allows_part_of(&self, right: Right, bucket: &str) -> bool {
-        self.allows_in(right, bucket, |_| true)
+    /// Returns the names of the policies that must allow each request too.
+    pub fn limits(&self) -> &[String] {
+        &self.limits
     }
 
-    /// Returns whether the scope has the right on a whole bucket, with its settings.
-    pub fn allows_bucket(&self, right: Right, bucket: &str) -> bool {
-        self.allows_in(right, bucket, |place| place.keys.is_empty())
+    /// Returns the names of all policies and limits.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.policies.iter().chain(&self.limits)
     }
 
-    /// Returns whether the scope allows creating the bucket.
-    pub fn allows_creating(&self, bucket: &str) -> bool {
-        self.allows_in(Right::Create, bucket, |place| !place.keys.ends_with('*'))
+    /// Returns whether the scope has no entry, which no client can ask for.
+    pub fn is_empty(&self) -> bool {
+        self.permissions.is_empty() && self.names().next().is_none()
     }
 
-    /// Returns whether the scope has the right in at least one place.
-    pub fn allows_anywhere(&self, right: Right) -> bool {
-        self.places(right).next().is_some()
-    }
-
-    /// Returns whether the scope has `right` everywhere, or at a place in `bucket` for which
-    /// `has_keys` returns true.
-    fn allows_in(&self, right: Right, bucket: &str, has_keys: impl Fn(&Place) -> bool) -> bool {
-        self.places(right).any(|place| match place {
-            Some(place) => place.has_bucket(bucket) && has_keys(place),
-            None => true,
-        })
-    }
-
-    /// Returns the places where the scope has `right`. `None` stands for everywhere.
-    fn places(&self, right: Right) -> impl Iterator<Item = Option<&Place>> {
-        self.0
-            .iter()
-            .filter(move |permission| permission.includes(right))
-            .map(|permission| permission.within.as_ref())
+    /// Returns whether the scope allows nothing but reading the metrics.
+    pub fn is_only_for_metrics(&self) -> bool {
+        let mut permissions = self.permissions.iter();
+        self.policies.is_empty() && permissions.all(|it| it.rights == Right::Metrics.bit())
     }
 }
 
-impl TryFrom<Vec<Permission>> for KeyScope {
+impl From<KeyScope> for Vec<String> {
+    fn from(scope: KeyScope) -> Self {
+        scope.entries()
+    }
+}
+
+impl TryFrom<Vec<String>> for KeyScope {
     type Error = NameError;
 
-    fn try_from(permissions: Vec<Permission>) -> Result<Self, NameError> {
-        let texts: Vec<String> = permissions.iter().map(Permission::to_string).collect();
-        let total_length: usize = texts.iter().map(String::len).sum();
-        if texts.is_empty() || texts.len() > MAX_PERMISSIONS || total_length > MAX_SCOPE {
-            return Err(NameError::new(
-                &texts.join(" "),
-                "a list of 1 to 16 permissions with at most 512 bytes in total",
-            ));
+    fn try_from(entries: Vec<String>) -> Result<Self, NameError> {
+        let mut scope = Self::default();
+        for entry in &entries {
+            match entry.split_once(':') {
+                Some(("policy" | "limit", name)) if !is_identity_name(name) => {
+                    return Err(NameError::new(name, "the name of a policy"));
+                }
+                Some(("policy", name)) => scope.policies.push(name.to_owned()),
+                Some(("limit", name)) => scope.limits.push(name.to_owned()),
+                Some(_) | None => scope.permissions.push(entry.parse()?),
+            }
         }
-        Ok(Self(permissions))
+        let total_length: usize = scope.entries().iter().map(String::len).sum();
+        if entries.len() > MAX_PERMISSIONS || total_length > MAX_SCOPE {
+            return Err(NameError::new(&entries.join(" "), EXPECTED_SCOPE));
+        }
+        let statements = scope.permissions.iter().flat_map(Permission::statements);
+        scope.statements = Policy::of_statements(statements.collect());
+        Ok(scope)
     }
 }
 
@@ -354,18 +401,34 @@ text_serde!(Permission);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::bucket::BucketConfig;
+    use crate::grant::policy::{Query, Requester, Target, Truth, decide};
+
+    fn verdict(may: &[&str], action: Action, target: Target<'_>) -> Truth {
+        let scope = KeyScope::parse(may).unwrap();
+        let requester = Requester {
+            name: Some("key".to_owned()),
+            policies: vec![("", scope.short_form())],
+            ..Requester::default()
+        };
+        let query = Query {
+            action,
+            target,
+            bucket: &BucketConfig::default(),
+            acl: None,
+            circumstances: None,
+        };
+        decide(&query, &requester).allowed
+    }
 
     #[test]
     fn a_right_includes_only_the_narrower_rights() {
         let allowed = |text| {
-            let scope = KeyScope::parse([text]).unwrap();
-            Vec::from_iter(
-                Right::ALL
-                    .into_iter()
-                    .filter(|right| scope.allows_everywhere(*right))
-                    .map(Right::name),
-            )
-            .join(",")
+            let has = |right: &Right| {
+                let action = *Action::ALL.iter().find(|it| it.right() == *right).unwrap();
+                verdict(&[text], action, Target::within(action, "box", Some(""))) == Truth::Yes
+            };
+            Vec::from_iter(Right::ALL.into_iter().filter(has).map(Right::name)).join(",")
         };
         assert_eq!(
             ["read", "write", "create", "delete", "metrics"].map(allowed),
@@ -387,42 +450,35 @@ mod tests {
 
     #[test]
     fn each_permission_applies_only_in_its_own_bucket_and_prefix() {
-        let scope = KeyScope::parse(["read,create:backups", "delete:backups/locks/"]).unwrap();
-        assert!(
-            scope.allows(Right::Create, "backups", "data/1")
-                && scope.allows(Right::Delete, "backups", "locks/1")
-        );
+        let may = ["read,create:backups", "delete:backups/locks/"];
+        let of = |action, bucket, key| verdict(&may, action, Target::Object(bucket, key));
+        assert_eq!(of(Action::CreateObject, "backups", "data/1"), Truth::Yes);
+        assert_eq!(of(Action::DeleteObject, "backups", "locks/1"), Truth::Yes);
         for (bucket, key) in [
             ("backups", "data/1"),
             ("backups", "locks"),
             ("backups", ""),
             ("backups-2", "locks/1"),
         ] {
-            assert!(!scope.allows(Right::Delete, bucket, key), "{bucket}/{key}");
+            assert_eq!(of(Action::DeleteObject, bucket, key), Truth::No, "{key}");
         }
-        assert!(
-            scope.allows_part_of(Right::Delete, "backups")
-                && !scope.allows_part_of(Right::Read, "backup")
-        );
+        let within = |action, bucket| verdict(&may, action, Target::within(action, bucket, None));
+        assert_eq!(within(Action::DeleteObject, "backups"), Truth::Maybe);
+        assert_eq!(within(Action::GetObject, "backup"), Truth::No);
     }
 
     #[test]
     fn a_star_covers_several_buckets_or_only_objects_but_never_the_node() {
-        let scope = KeyScope::parse(["admin:logs-*", "write,delete:*/img*"]).unwrap();
-        assert!(
-            scope.allows_bucket(Right::Admin, "logs-a")
-                && scope.allows_creating("logs-a")
-                && !scope.allows_everywhere(Right::Read)
-        );
-        assert!(
-            scope.allows(Right::Write, "shop", "img1") && !scope.allows(Right::Write, "shop", "im")
-        );
-        assert!(
-            !scope.allows_creating("shop")
-                && !KeyScope::parse(["delete:shop/*"])
-                    .unwrap()
-                    .allows_bucket(Right::Delete, "shop")
-        );
+        let may = ["admin:logs-*", "write,delete:*/img*"];
+        let allows = |action, target| verdict(&may, action, target) == Truth::Yes;
+        assert!(allows(Action::Admin, Target::Bucket("logs-a")));
+        assert!(allows(Action::CreateBucket, Target::Bucket("logs-a")));
+        assert!(!allows(Action::ReadNode, Target::Node) && !allows(Action::Admin, Target::Node));
+        assert!(allows(Action::PutObject, Target::Object("shop", "img1")));
+        assert!(!allows(Action::PutObject, Target::Object("shop", "im")));
+        assert!(!allows(Action::PutObject, Target::Object("shop", "a/img")));
+        assert!(!allows(Action::CreateBucket, Target::Bucket("shop")));
+        assert!(!allows(Action::DeleteBucket, Target::Bucket("shop")));
     }
 
     #[test]

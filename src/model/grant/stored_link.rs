@@ -11,6 +11,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
 use super::{Creator, Invalid, Secret};
+use crate::encryption::Encrypted;
+use crate::grant::identity::Subject;
 use crate::ids::{BlobId, ContentHash, NameError, first_eight};
 use crate::owner::OwnerId;
 use crate::owner::system::SystemRecord;
@@ -46,6 +48,9 @@ pub struct StoredLink {
     pub name: String,
     /// The key that created the link. The link stops working when that key does.
     pub creator: Creator,
+    /// The roles and the claims of the creator, if that is a person who has signed in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Encrypted<Subject>>,
     /// The fingerprint of the owner's key and the number of expulsions when the link was created.
     /// If either changes, the link becomes invalid, like an access key.
     pub generation: (u32, usize),

@@ -21,7 +21,7 @@ pub struct Edit {
     /// The key.
     pub key: String,
     /// The change.
-    pub action: Action,
+    pub action: EditKind,
     /// The time and the rights by which locks are judged.
     pub clearance: Clearance,
 }
@@ -29,7 +29,7 @@ pub struct Edit {
 /// What an [`Edit`] does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Action {
+pub enum EditKind {
     /// Adds a delete marker, even if the key is deleted already.
     Mark,
     /// Adds a delete marker with the id and the date that it has at another server.
@@ -67,10 +67,10 @@ pub enum Annotation {
 
 impl Edit {
     /// Changes the ACL, the tags or a lock of the object in `version`, and returns the new payload.
-    /// Fails unless this edit is an [`Action::Annotate`], or if the present retention forbids the
+    /// Fails unless this edit is an [`EditKind::Annotate`], or if the present retention forbids the
     /// change.
     pub fn annotated(&self, version: &Version) -> Result<Payload, Rejection> {
-        let Action::Annotate { annotation, .. } = &self.action else {
+        let EditKind::Annotate { annotation, .. } = &self.action else {
             return Err(Rejection::NoSuchVersion);
         };
         let old_payload = version.content.payload().ok_or(Rejection::NoSuchVersion)?;

@@ -9,6 +9,7 @@ use uuid::Uuid;
 use crate::bucket::events::{BucketEvent, is_webhook_name};
 use crate::encryption::{Confidential, EarlierKeys, SecretField};
 use crate::grant::Secret;
+use crate::grant::identity::Identities;
 use crate::grant::stored_link::StoredLink;
 use crate::ids::{BlobId, NodeId};
 use crate::is_default;
@@ -35,6 +36,8 @@ pub enum SystemRecord {
     Emptyings(Emptyings),
     /// The data keys of replaced secrets. Each owner has at most one such record.
     EarlierKeys(EarlierKeys),
+    /// The named policies, roles and providers. Each owner has at most one such record.
+    Identities(Identities),
 }
 
 /// The settings of an owner that belong to no bucket.
@@ -134,6 +137,7 @@ impl SystemRecord {
             Self::Link(link) => link.id().blob(owner),
             Self::Emptyings(_) => Emptyings::blob(owner),
             Self::EarlierKeys(_) => EarlierKeys::blob(owner),
+            Self::Identities(_) => Identities::blob(owner),
         }
     }
 
@@ -145,6 +149,7 @@ impl SystemRecord {
             Self::Link(link) => link.path.starts_with('/'),
             Self::Emptyings(emptyings) => emptyings.0.len() <= Emptyings::MAX,
             Self::EarlierKeys(_) => true,
+            Self::Identities(identities) => identities.is_well_formed(),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Remembers the changes of access that this node has heard of, but has had no room to store
 //! (proposal 0019).
 //!
-//! The service grants strangers nothing on the strength of a record that is listed here.
+//! Only the root and admin keys get anything on the strength of a record that is listed here.
 //!
 //! 1. A change counts unless it is known to take no access away. So a new setting of buckets counts
 //!    by default.
@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use crate::model::bucket::{BucketConfig, BucketSettings};
 use crate::model::error::StoreError;
+use crate::model::grant::identity::Identities;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::item::RecordKey;
 use crate::model::object::Acl;
@@ -194,15 +195,17 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Returns whether the `latest` state of a record may allow strangers less than the `stored`
-    /// state does.
+    /// Returns whether the `latest` state of a record may allow less than the `stored` state does.
     fn may_restrict(
         &self,
         blob: BlobId,
         stored: &Record,
         latest: &Record,
     ) -> Result<bool, StoreError> {
-        // The record holds either the settings of a bucket, or a file.
+        // Any change of a policy or a role may take a right away.
+        if blob == Identities::blob(self.membership.me().owner()) {
+            return Ok(true);
+        }
         if let Some(old) = BucketSettings::of(stored) {
             let Some(new) = BucketSettings::of(latest) else {
                 return Ok(true);

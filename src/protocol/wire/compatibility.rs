@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use crate::model::member::UPGRADE_ADVICE;
 
 /// The protocol version that this release sends.
-pub const VERSION: u32 = 13;
+pub const VERSION: u32 = 14;
 /// The version of the first release. Earlier builds did not change their formats in two steps.
-const FIRST_RELEASED: u32 = 13;
+const FIRST_RELEASED: u32 = 14;
 
 /// Another node uses a protocol version that does not work with this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn released_versions_accept_their_neighbours_and_nothing_else() {
-        assert_eq!([13, 14, 15].map(accepted_by), [13..=14, 13..=15, 14..=16]);
+        assert_eq!([14, 15, 16].map(accepted_by), [14..=15, 14..=16, 15..=17]);
         assert_eq!([VERSION, VERSION + 1].map(check_version), [Ok(()); 2]);
         for theirs in [0, VERSION - 2, VERSION + 2, u32::MAX] {
             assert_eq!(check_version(theirs), Err(Incompatible { theirs }));

@@ -41,7 +41,7 @@ use crate::model::bucket::{BucketConfig, BucketSettings};
 use crate::model::error::{Rejection, StoreError};
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, NodeId};
-use crate::model::object::edit::Action;
+use crate::model::object::edit::EditKind;
 use crate::model::object::version_id::ObjectVersionId;
 use crate::model::object::{archive, check_place};
 use crate::model::owner::OwnerId;
@@ -304,7 +304,7 @@ impl Judge {
     /// Returns whether a request must be postponed, because it needs the store's index of its
     /// object's earlier (archived) versions, and that index may still lack one.
     fn must_wait_for_archive(&self, cx: &Context<'_, impl Store>, request: &WriteRequest) -> bool {
-        let is_destroy = matches!(action_of(request), Some(Action::Destroy(_)));
+        let is_destroy = matches!(action_of(request), Some(EditKind::Destroy(_)));
         let needs_index = is_destroy || imports::insertion_of(request).is_some();
         if !needs_index {
             return false;
@@ -792,7 +792,7 @@ impl Judge {
 }
 
 /// Returns the action of a request, if the request is an edit.
-fn action_of(request: &WriteRequest) -> Option<&Action> {
+fn action_of(request: &WriteRequest) -> Option<&EditKind> {
     request.edit.as_ref().map(|edit| &edit.action)
 }
 

@@ -9,17 +9,18 @@ use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::request::authorization::credential;
 use gossip_cdn_server::request::{hold, identify, note, sender_of};
 use gossip_cdn_server::transport::Transport;
-use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Denial, Principal};
+use gossip_cdn_service::auth::{DEMO_KEY, DEMO_SECRET, Denial, Principal, is_temporary_id};
 use s3s::auth::SecretKey;
 
+use super::sigv2::SESSION_TOKEN;
 use super::{AccessCheck, Credential};
 use crate::errors::{ApiError, api_error};
 use crate::request::Request;
 use crate::{Operation, validation};
 
 /// The sender of a request.
-pub(super) struct Login {
-    pub(super) principal: Principal,
+pub(crate) struct Login {
+    pub(crate) principal: Principal,
     /// Whether the sender has signed with a secret key. The key of an open node is not secret.
     pub(super) is_proven: bool,
 }
@@ -45,7 +46,7 @@ pub(crate) async fn authenticate_plain_key(
     let sender = sender_of(&request.http);
     let plain_from = Transport::of(&request.http).plain_from;
     let principal = service.authenticate(id, secret, sender, plain_from).await?;
-    if matches!(principal, Principal::Rejected(_)) {
+    if principal.is_rejected() {
         note(&request.http, |details| {
             details.rejected_key = service.loggable_id(id);
         });
@@ -58,24 +59,45 @@ impl AccessCheck {
     /// remembers the key. An invalid id counts as a failed login.
     pub(crate) async fn secret_of(&self, key_id: &str) -> Result<SecretKey, ApiError> {
         let service = &self.request.service;
-        match service.find_key(key_id).await? {
-            Ok(key) => Ok(self.named_key.get_or_init(|| key).secret.reveal().into()),
+        let is_temporary = is_temporary_id(key_id);
+        let full_id = match self.session_token() {
+            Some(token) if is_temporary => format!("{key_id}/{token}"),
+            Some(_) | None => key_id.to_owned(),
+        };
+        match service.find_key(&full_id).await? {
+            Ok(key) => {
+                self.key_id.get_or_init(|| full_id);
+                Ok(self.named_key.get_or_init(|| key).secret.reveal().into())
+            }
             Err(reason) => {
                 let http = &self.request.http;
                 note(http, |details| {
                     details.rejected_key = service.loggable_id(key_id);
                 });
                 Box::pin(service.on_invalid(reason, sender_of(http), None)).await;
+                if is_temporary {
+                    return Err(invalid_token_error(reason));
+                }
                 Err(invalid_key_error(&self.request, reason))
             }
         }
+    }
+
+    /// Returns the session token of a temporary key, from a header, a presigned URL or a form.
+    fn session_token(&self) -> Option<&str> {
+        let mut parameters = self.request.parameters.iter();
+        let in_query = parameters.find(|(name, _)| name.eq_ignore_ascii_case(SESSION_TOKEN));
+        let token = self.form_token.get().or(in_query.map(|(_, value)| value));
+        token
+            .map(String::as_str)
+            .or(self.request.header(SESSION_TOKEN))
     }
 
     /// Identifies the sender of a request whose signature is right or absent.
     ///
     /// The request must also have an allowed origin and host name, unless its signature proves the
     /// sender. That holds only on a locked node, because an open one accepts a well-known demo key.
-    pub(super) fn log_in(
+    pub(crate) fn log_in(
         &self,
         credential: Credential<'_>,
         operation: &str,
@@ -158,6 +180,21 @@ fn invalid_key_error(request: &Request, reason: Invalid) -> ApiError {
     api_error!(InvalidAccessKeyId, "{message}")
 }
 
+/// Returns the error for a temporary key that the node does not accept. After `ExpiredToken`, SDKs
+/// fetch a new key.
+fn invalid_token_error(reason: Invalid) -> ApiError {
+    match reason {
+        Invalid::Unknown | Invalid::Foreign => api_error!(
+            InvalidToken,
+            "The session token of this temporary key is missing or wrong."
+        ),
+        Invalid::Expired(_) | Invalid::Revoked | Invalid::Exposed => api_error!(
+            ExpiredToken,
+            "This temporary key has expired, or its source has ended. Get a new one."
+        ),
+    }
+}
+
 /// Records the sender and the operation for the log and the metrics, and charges the request to the
 /// sender's share of the pools.
 fn admit_sender(request: &Request, principal: &Principal, operation: &str) -> Result<(), ApiError> {
@@ -191,8 +228,8 @@ fn admit_sender(request: &Request, principal: &Principal, operation: &str) -> Re
 }
 
 /// Checks the `Host` and `Origin` headers, against DNS rebinding and cross-site request forgery. A
-/// locked node skips the host name, because it requires an access key, which an attacker's page
-/// does not have.
+/// locked node skips the host name, because an attacker's page has no access key, and no policy
+/// trusts its address under such a name.
 fn check_host_and_origin(request: &Request) -> Result<(), ApiError> {
     let guards = &request.guards;
     let head = request.http.head();

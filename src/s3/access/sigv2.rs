@@ -29,6 +29,9 @@ const SIGNED_PARAMETERS: &str = "\
      response-content-language response-content-type response-expires restore select select-type \
      storageClass tagging torrent uploadId uploads versionId versioning versions website";
 
+/// The name of the header, or of the parameter, with the session token of a temporary key.
+pub(crate) const SESSION_TOKEN: &str = "x-amz-security-token";
+
 /// The signature of a request, from its `Authorization` header or from the query of a presigned
 /// URL.
 struct Signature<'a> {
@@ -118,6 +121,13 @@ pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
     Err(ApiError::wrong_signature())
 }
 
+/// Returns the session token in a presigned URL. Its signature covers it as if it were a header.
+pub(crate) fn token_in_url(request: &Request) -> Option<&str> {
+    let is_presigned = request.parameter("Signature").is_some();
+    let token = request.parameter(SESSION_TOKEN);
+    token.filter(|_| is_presigned && request.header(SESSION_TOKEN).is_none())
+}
+
 /// Computes the SigV2 signature of a text. It is returned as a [`Secret`], which can only be
 /// compared in constant time.
 pub(crate) fn sign(secret: &SecretKey, text: &str) -> Secret {
@@ -140,15 +150,18 @@ fn string_to_sign(request: &Request, time: &str, path: &str) -> String {
     ];
 
     let headers = request.http.headers();
+    let token = token_in_url(request);
     let names: BTreeSet<&str> = headers
         .keys()
         .map(HeaderName::as_str)
         .filter(|name| name.starts_with("x-amz-"))
+        .chain(token.and(Some(SESSION_TOKEN)))
         .collect();
     for name in names {
         let values: Vec<&str> = headers
             .get_all(name)
             .filter_map(|value| str::from_utf8(value.as_bytes()).ok())
+            .chain(token.filter(|_| name == SESSION_TOKEN))
             .map(str::trim)
             .collect();
         lines.push(format!("{name}:{}", values.join(",")));

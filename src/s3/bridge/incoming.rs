@@ -10,6 +10,7 @@ use send_wrapper::SendWrapper;
 
 use super::frames::Reframer;
 use super::hooks::Hooks;
+use crate::access::sigv2;
 use crate::checksums::NO_MEMORY;
 use crate::errors::{ApiError, api_error};
 use crate::request::Request;
@@ -49,6 +50,10 @@ pub(super) fn convert(hooks: &Hooks, path: String) -> Result<s3s::HttpRequest, A
                 builder = builder.header(name.as_str(), value);
             }
         }
+    }
+
+    if let Some(token) = sigv2::token_in_url(request) {
+        builder = builder.header(sigv2::SESSION_TOKEN, token);
     }
 
     // `s3s` answers 411 to a stream of unknown length, so a request without a body needs an empty

@@ -65,7 +65,7 @@ pub(super) fn convert(
         };
         ErrorDetails::new(request, subject, &code, &head.headers)
     });
-    builder.body(details.insert_into(request, &code, &String::from_utf8_lossy(&xml)))
+    builder.body(details.insert_into(&code, &String::from_utf8_lossy(&xml)))
 }
 
 /// Corrects the checksums, the entity tags and the carriage returns in the XML of a successful

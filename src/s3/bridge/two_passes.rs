@@ -81,6 +81,19 @@ fn is_utf8_beyond_ascii(value: &HeaderValue) -> bool {
     str::from_utf8(value.as_bytes()).is_ok_and(|text| !text.is_ascii())
 }
 
+/// Lets `service` verify the signature of a request, and do nothing else. Returns the request, or
+/// the response with which `s3s` has refused it.
+pub(super) async fn verify(
+    mut service: S3ServiceBuilder,
+    request: HttpRequest,
+) -> Result<Result<S3Request<Body>, HttpResponse>, HttpError> {
+    let first_pass = FirstPass::default();
+    service.set_route(first_pass.clone());
+    let response = service.build().call(request).await?;
+    let accepted = first_pass.accepted.lock().await.take();
+    Ok(accepted.ok_or(response))
+}
+
 /// Passes a request through `s3s` twice, because `s3s` can verify it but not parse it. The first
 /// pass only checks the signature. The second runs the operation, on a copy without what `s3s`
 /// would refuse. `new_service` returns the service for one pass.
@@ -88,14 +101,9 @@ pub(super) async fn handle(
     new_service: impl Fn() -> S3ServiceBuilder,
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
-    let first_pass = FirstPass::default();
-    let mut verifier = new_service();
-    verifier.set_route(first_pass.clone());
-    let response = verifier.build().call(request).await?;
-
-    let Some(accepted) = first_pass.accepted.lock().await.take() else {
-        // `s3s` has refused the request before it reached the route.
-        return Ok(response);
+    let accepted = match verify(new_service(), request).await? {
+        Ok(accepted) => accepted,
+        Err(refusal) => return Ok(refusal),
     };
     new_service().build().call(second_request(accepted)?).await
 }

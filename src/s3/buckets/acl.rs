@@ -3,6 +3,7 @@
 //! There is one owner, so an ACL says only whether everybody may read. Any other grant is refused.
 
 use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
+use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::edit::Annotation;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::object::{Acl, Object};
@@ -211,7 +212,14 @@ pub(crate) async fn get_object_acl(
     call: &Call,
     input: dto::GetObjectAclInput,
 ) -> OperationResult<dto::GetObjectAclOutput> {
-    let object = find_object(call, &input.bucket, &input.key, input.version_id.as_deref()).await?;
+    let object = find_object(
+        call,
+        policy::Action::GetObjectAcl,
+        &input.bucket,
+        &input.key,
+        input.version_id.as_deref(),
+    )
+    .await?;
     let config = call.bucket(&input.bucket).await?.config;
     let mut response = S3Response::new(dto::GetObjectAclOutput {
         grants: Some(call.grants(config.is_public_version(&object))),

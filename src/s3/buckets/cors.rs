@@ -82,11 +82,22 @@ impl Cors {
         }
     }
 
+    /// Returns whether a rule allows the request.
+    pub fn is_allowed(&self) -> bool {
+        self.rule.is_some()
+    }
+
     /// Replaces the CORS headers of a response with those of the rule. If no rule allows the
-    /// request, it only removes them.
-    pub fn apply(self, headers: &mut HeaderMap) {
+    /// request, it only removes them, and leaves a refusal as it is. That must look the same
+    /// whether or not the bucket exists.
+    pub fn apply(self, response: &mut HttpResponse) {
         const VARY: &str = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method";
 
+        let is_refusal = matches!(response.status().as_u16(), 401 | 403);
+        if is_refusal && !self.is_allowed() {
+            return;
+        }
+        let headers = response.headers_mut();
         headers.retain(|name, _| !name.as_str().starts_with("access-control-"));
         headers.append(header::VARY, HeaderValue::from_static(VARY));
         let Some(rule) = self.rule else {

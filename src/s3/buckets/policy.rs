@@ -1,7 +1,6 @@
-//! Implements bucket policies, as far as they let everybody read or list. Any other policy is
-//! refused.
+//! Implements the operations on the policy of a bucket.
 
-use gossip_cdn_protocol::model::bucket::policy::Policy;
+use gossip_cdn_protocol::model::grant::policy::Policy;
 use s3s::{S3Response, dto};
 
 use crate::errors::{ApiError, api_error};
@@ -16,7 +15,7 @@ pub(crate) async fn get_bucket_policy(
         return Err(ApiError::no_setting("NoSuchBucketPolicy", "policy"));
     };
     Ok(S3Response::new(dto::GetBucketPolicyOutput {
-        policy: Some(policy.text),
+        policy: Some(policy.text().to_owned()),
     }))
 }
 
@@ -26,8 +25,8 @@ pub(crate) async fn get_bucket_policy_status(
     input: dto::GetBucketPolicyStatusInput,
 ) -> OperationResult<dto::GetBucketPolicyStatusOutput> {
     let config = call.bucket(&input.bucket).await?.config;
-    let has_public_prefix = !config.public_prefixes().is_empty();
-    let has_public_policy = *config.policy_in_force() != Policy::default();
+    let has_public_prefix = !config.public_prefixes(&input.bucket).is_empty();
+    let has_public_policy = config.has_public_policy() && !config.access_block().ignore_policy;
     let is_public = Some(has_public_prefix || has_public_policy);
     Ok(S3Response::new(dto::GetBucketPolicyStatusOutput {
         policy_status: Some(dto::PolicyStatus { is_public }),
@@ -38,13 +37,8 @@ pub(crate) async fn put_bucket_policy(
     call: &Call,
     input: dto::PutBucketPolicyInput,
 ) -> OperationResult<dto::PutBucketPolicyOutput> {
-    let policy = Policy::parse(&input.bucket, &input.policy).map_err(|reason| {
-        api_error!(
-            MalformedPolicy,
-            "The policy was not stored: {reason}. A policy may only allow everybody s3:GetObject, \
-             s3:GetObjectVersion and s3:ListBucket. To give others more rights, issue keys."
-        )
-    })?;
+    let policy = Policy::of_bucket(&input.bucket, &input.policy)
+        .map_err(|why| api_error!(MalformedPolicy, "The policy was not stored: {why}."))?;
     call.replace_setting(&input.bucket, "policy", Some(policy), |config| {
         &mut config.policy
     })

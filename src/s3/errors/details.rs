@@ -6,7 +6,6 @@ use gossip_cdn_server::page::Text;
 use http1::HeaderMap;
 
 use super::WRONG_SIGNATURE;
-use crate::marks::is_for_other_service;
 use crate::request::Request;
 
 /// What an error is about. That is what the request's URL names, or else the source of a copy.
@@ -79,11 +78,8 @@ impl ErrorDetails {
     }
 
     /// Inserts the elements into `xml`, which is the document that `s3s` has written for the error
-    /// `code`. The clients of STS and IAM get the root element that they expect instead.
-    pub(crate) fn insert_into(mut self, request: &Request, code: &str, xml: &str) -> String {
-        if is_for_other_service(&request.http) {
-            return xml.replacen("<Error>", "<ErrorResponse><Error>", 1) + "</ErrorResponse>";
-        }
+    /// `code`.
+    pub(crate) fn insert_into(mut self, code: &str, xml: &str) -> String {
         if code == "SignatureDoesNotMatch" && !xml.contains("<Message>") {
             self.push("Message", Some(WRONG_SIGNATURE));
         }

@@ -299,7 +299,7 @@ pub(super) const COMMON: &[Parameter] = &[
     query("AWSAccessKeyId"),
     query("Expires"),
     query("Signature"),
-    // The key alone decides what a client may do.
+    // The token belongs to a temporary key. With any other key, it has no effect.
     no_effect("x-amz-security-token"),
     // What SDKs, proxies and pages add by themselves. `x-amz-te` offers an encoding that the server
     // need not use.

@@ -2,8 +2,8 @@
 
 use futures_util::future::join_all;
 use gossip_cdn_protocol::model::condition::Condition;
-use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::edit::Action;
+use gossip_cdn_protocol::model::grant::policy;
+use gossip_cdn_protocol::model::object::edit::EditKind;
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::auth::Resource;
@@ -178,7 +178,7 @@ async fn delete(
     let buckets = &call.service.buckets;
     let options = write_options(call, condition);
     call.check_right(
-        Right::Delete,
+        policy::Action::DeleteObject,
         Resource::Object(buckets.owner, &bucket.name, key),
     )?;
 
@@ -189,7 +189,10 @@ async fn delete(
             let is_marker = buckets
                 .version(&bucket.name, key, id)?
                 .is_some_and(|(_, version)| version.content.is_marker());
-            match call.edit(bucket, key, Action::Destroy(id), &options).await {
+            match call
+                .edit(bucket, key, EditKind::Destroy(id), &options)
+                .await
+            {
                 // `Precondition(None)` means that there was no content to compare, which counts as
                 // already deleted below. But a marker does exist, so its condition has failed.
                 Err(Error::Precondition(None)) if is_marker => return Err(ApiError::precondition()),
@@ -231,12 +234,12 @@ async fn add_delete_marker(
     if let Some(import) = &call.import
         && let Some(marker) = import.imported
     {
-        call.edit(bucket, key, Action::ImportMarker(marker), options)
+        call.edit(bucket, key, EditKind::ImportMarker(marker), options)
             .await?;
         return Ok(Some(marker.id));
     }
 
-    let written = call.edit(bucket, key, Action::Mark, options).await?;
+    let written = call.edit(bucket, key, EditKind::Mark, options).await?;
     if bucket.config.keeps_versions() {
         Ok(Some(ObjectVersionId::Stamp(written.version.stamp)))
     } else {

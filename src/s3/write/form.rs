@@ -58,6 +58,9 @@ pub(crate) async fn post_object(
     let mut form = Multipart::new(request.http.headers(), request.body.clone());
     let (mut fields, file) = read_fields(&mut form).await?;
 
+    if let Some(token) = fields.get("x-amz-security-token") {
+        access.form_token.get_or_init(|| token.clone());
+    }
     let credential = policy::verify_signature(access, &fields).await?;
     substitute_file_name(&mut fields, file_name(&file))?;
     let Some(key) = fields.get("key") else {
@@ -67,7 +70,9 @@ pub(crate) async fn post_object(
         ));
     };
     let allowed_sizes = policy::check(&fields, bucket, request.service.now())?;
-    let call = access.admit_form(credential, bucket, key).await?;
+    let call = access
+        .admit_form(credential, bucket, key, |name| fields.get(name).cloned())
+        .await?;
     drop(memory);
 
     // A form has its parameters in its fields, so the request's own headers must not ask for

@@ -223,7 +223,7 @@ impl Service {
             )
             .await?;
 
-        let arrived = Arrived::of_object(kept, "text/plain".to_owned(), object, Principal::Admin);
+        let arrived = Arrived::of_object(kept, "text/plain".to_owned(), object, Principal::ADMIN);
         self.buckets
             .put(arrived, options, RequiredBucket::Existing)
             .await?;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_schema::events::EventData;
 use gossip_cdn_server::events::{Event, Listener};
 
-use crate::auth::{Denial, Exposure, Principal, Resource};
+use crate::auth::{Denial, Principal, Resource};
 use crate::{Error, Service};
 
 impl Service {
@@ -18,40 +18,48 @@ impl Service {
         format_event: fn(&EventData) -> Event,
     ) -> Result<Listener<EventData, impl Fn(&EventData) -> Option<Event>>, Error> {
         // A key without the read right on any bucket would never get an event.
-        if let Some(key) = principal.issued_key()
-            && !key.scope.allows_anywhere(Right::Read)
-        {
-            return Err(Denial::Lacks(Right::Read).into());
+        let permissions = self.approximate_permissions(&principal)?;
+        let reads = |permission: &String| {
+            let mut rights = permission.split(':').next().unwrap_or_default().split(',');
+            rights.any(|right| ["read", "list", "admin"].contains(&right))
+        };
+        if !permissions.iter().any(reads) {
+            return Err(Denial::Lacks(Action::ReadNode).into());
         }
 
-        let sees_all = self.allows(&principal, Right::Read, Resource::Node);
         let service = Arc::clone(&self);
         Ok(self.driver.changes().listen(move |change| {
-            let is_visible = sees_all || service.is_readable_record(&principal, change);
+            let is_visible = service.may_follow(&principal, change);
             is_visible.then(|| format_event(change))
         }))
     }
 
-    /// Returns whether the change is about an object that the principal's own key may both list and
-    /// read. It is not enough that the object is public.
-    fn is_readable_record(&self, principal: &Principal, change: &EventData) -> bool {
+    /// Returns whether the principal may learn of `change`. For an object, its own rights must let
+    /// it both list and read that. It is not enough that the object is public.
+    fn may_follow(&self, principal: &Principal, change: &EventData) -> bool {
+        if principal.is_above_policies() {
+            return true;
+        }
+        let may = |action, resource| self.authorize_private(principal, action, resource).is_ok();
         let EventData::Record { id, .. } = change else {
-            return false;
+            return may(Action::ReadNode, Resource::Node);
         };
         let Ok(blob) = id.parse() else { return false };
-        let Ok(Some(record)) = self.store.blob(blob) else {
+        let Ok(record) = self.store.blob(blob) else {
             return false;
         };
-        let Some((bucket, key)) = record.place() else {
-            return false;
-        };
-
-        let listing = Resource::Listing(self.buckets.owner, bucket, key);
-        if principal.check(Right::List, listing).is_err() {
-            return false;
+        let owner = self.buckets.owner;
+        match record.as_ref().and_then(|record| record.place()) {
+            Some((bucket, key)) if !key.is_empty() && !self.is_foreign_object(blob) => {
+                may(Action::ListBucket, Resource::Listing(owner, bucket, key))
+                    && may(Action::GetObject, Resource::Object(owner, bucket, key))
+            }
+            // The record of the empty key has the settings of its bucket.
+            Some((bucket, _)) if !self.is_foreign_object(blob) => {
+                may(Action::ReadNode, Resource::Node)
+                    || may(Action::Admin, Resource::Bucket(bucket))
+            }
+            Some(_) | None => may(Action::ReadNode, Resource::Node),
         }
-        // `Private` means that the principal's key, and not public access, allows the read.
-        let exposure = self.authorize(principal, Right::Read, Resource::Blob(blob));
-        matches!(exposure, Ok(Exposure::Private))
     }
 }

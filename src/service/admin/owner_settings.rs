@@ -58,7 +58,7 @@ impl Service {
                 ..WriteOptions::default()
             };
             let write = options.write(Some(blob), Change::System(new_record.into()));
-            match self.blobs.write(&Principal::Admin, write, None).await {
+            match self.blobs.write(&Principal::ADMIN, write, None).await {
                 Ok(_) => return Ok(result),
                 Err(Error::Precondition(_)) => {} // A concurrent write came first.
                 Err(error) => return Err(error),

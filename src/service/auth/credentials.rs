@@ -6,6 +6,7 @@
 //!   has the same id.
 //! - `admin-` and a GUID: the admin key in the node's data folder.
 //! - `session/` and five more fields: a session, which stands in for one of the other keys.
+//! - `GTMP`, 16 hexadecimal digits, a slash and a token: a temporary key.
 //! - Any other: the root key in the node's configuration, or else an issued key with that chosen
 //!   id.
 //!
@@ -20,7 +21,6 @@ use std::time::Duration;
 use gossip_cdn_platform::address::is_private;
 use gossip_cdn_platform::memory_cache;
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
-use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
 use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::request::Sender;
@@ -29,7 +29,8 @@ use quick_cache::sync::Cache;
 
 use super::leaks::LeakGuard;
 use super::links::LinkUploads;
-use super::{Denial, Principal, SessionId, Throttle};
+use super::oidc::Directory;
+use super::{Denial, Identity, Principal, SessionId, Throttle, is_temporary_id};
 use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
@@ -86,22 +87,26 @@ pub struct AuthState {
     pub(super) leaks: LeakGuard,
     pub(super) link_passwords: Passwords,
     pub(super) link_uploads: LinkUploads,
+    pub(super) directory: Directory,
+    /// Held while a signer of temporary keys is looked up or issued, so that a node issues one.
+    pub(super) issuing_signer: tokio::sync::Mutex<()>,
 }
 
 impl LedgerKey {
     /// Returns the secret of an issued key, with the principal that a client gets if it proves that
     /// it knows this secret.
     ///
-    /// For an expired or otherwise invalid key, that principal is [`Principal::Rejected`], which
+    /// For an expired or otherwise invalid key, that principal is [`Identity::Rejected`], which
     /// tells the client the reason. But if a person has chosen the key's secret, this fails at once
     /// and yields no secret: the operator may use that secret again, so nobody may test guesses
     /// against it.
     fn into_known_key(self) -> Result<KnownKey, Invalid> {
         let secret = self.key.secret.clone();
         let principal = match self.validity {
-            Ok(()) => Principal::Issued(Arc::new(self.key)),
+            _ if self.key.is_signer() => return Err(Invalid::Unknown),
+            Ok(()) => Identity::Issued(Arc::new(self.key)).into(),
             Err(why) if self.key.chosen_id.is_some() => return Err(why),
-            Err(why) => Principal::Rejected(Denial::Key(why)),
+            Err(why) => Principal::rejected(Denial::Key(why)),
         };
         Ok(KnownKey { secret, principal })
     }
@@ -119,6 +124,8 @@ impl AuthState {
             leaks: LeakGuard::new(),
             link_passwords: Passwords::default(),
             link_uploads: LinkUploads::default(),
+            directory: Directory::default(),
+            issuing_signer: tokio::sync::Mutex::default(),
         }
     }
 }
@@ -128,14 +135,14 @@ impl Service {
     /// no keys, such a client has all rights.
     pub fn anonymous(&self) -> Principal {
         if self.settings.is_locked {
-            Principal::Anonymous
+            Principal::ANONYMOUS
         } else {
-            Principal::Everybody
+            Identity::Everybody.into()
         }
     }
 
     /// Verifies a key whose secret the client has sent. `plain_from` is the address from which the
-    /// secret crossed a network unencrypted, if it did. A wrong key is [`Principal::Rejected`] and
+    /// secret crossed a network unencrypted, if it did. A wrong key is [`Identity::Rejected`] and
     /// not an error, because the request may not need any key.
     pub async fn authenticate(
         &self,
@@ -145,7 +152,7 @@ impl Service {
         plain_from: Option<IpAddr>,
     ) -> Result<Principal, Error> {
         if !self.accepts_secrets_from(plain_from) {
-            return Ok(Principal::Rejected(Denial::Plain));
+            return Ok(Principal::rejected(Denial::Plain));
         }
 
         let lookup = self.find_key(id).await?;
@@ -158,7 +165,7 @@ impl Service {
         if let Some(key) = guessable_key
             && let Err(denial) = self.auth.throttle.admit(sender, key).await
         {
-            return Ok(Principal::Rejected(denial));
+            return Ok(Principal::rejected(denial));
         }
 
         let why = match lookup {
@@ -167,7 +174,7 @@ impl Service {
             Err(why) => why,
         };
         self.on_invalid(why, sender, guessable_key).await;
-        Ok(Principal::Rejected(Denial::Key(why)))
+        Ok(Principal::rejected(Denial::Key(why)))
     }
 
     /// Handles an invalid credential. If it may be a guess, counts a failed login, and delays a
@@ -196,6 +203,9 @@ impl Service {
             // An open node requires no keys, and has no sessions.
             Some(session) if self.settings.is_locked => {
                 Box::pin(self.find_session_key(session)).await
+            }
+            None if self.settings.is_locked && is_temporary_id(id) => {
+                Box::pin(self.find_temporary_key(id)).await
             }
             Some(_) | None => self.find_lasting_key(id).await,
         }
@@ -227,7 +237,7 @@ impl Service {
         if !self.settings.is_locked {
             return (id == DEMO_KEY).then(|| KnownKey {
                 secret: Secret::new(DEMO_SECRET),
-                principal: Principal::Everybody,
+                principal: Identity::Everybody.into(),
             });
         }
         if let Some(admin) = &self.settings.admin_key
@@ -235,7 +245,7 @@ impl Service {
         {
             return Some(KnownKey {
                 secret: admin.secret.clone(),
-                principal: Principal::Admin,
+                principal: Principal::ADMIN,
             });
         }
         if let Some(root) = &self.settings.root_key
@@ -243,7 +253,7 @@ impl Service {
         {
             return Some(KnownKey {
                 secret: root.secret.clone(),
-                principal: Principal::Root,
+                principal: Identity::Root.into(),
             });
         }
         None
@@ -253,13 +263,13 @@ impl Service {
     /// secret earlier.
     pub async fn is_valid_key(&self, id: &str) -> Result<bool, Error> {
         let lookup = self.find_key(id).await?;
-        Ok(lookup.is_ok_and(|known| known.principal.require_key().is_ok()))
+        Ok(lookup.is_ok_and(|known| known.principal.has_key()))
     }
 
-    /// Checks that an issued key is still valid.
-    pub(super) async fn check_key(&self, id: KeyId) -> Result<Result<(), Invalid>, Error> {
+    /// Returns the issued key with that id, if it is still valid.
+    pub(super) async fn valid_key(&self, id: KeyId) -> Result<Result<IssuedKey, Invalid>, Error> {
         let lookup = self.find_in_ledger(|ledger| ledger.entry(id)).await?;
-        Ok(lookup.and_then(|key| key.validity))
+        Ok(lookup.and_then(|found| found.validity.map(|()| found.key)))
     }
 
     /// Looks up a key in the ledger with `find`, and checks whether the key is valid now. An
@@ -276,7 +286,7 @@ impl Service {
                 Ok(entry) => {
                     let key = entry.key.clone();
                     // The metrics are how an operator learns that the store has failed.
-                    if !is_only_for_metrics(&key) {
+                    if key.is_signer() || !key.scope.is_only_for_metrics() {
                         self.require_revocations()?;
                     }
                     let validity = access.check_key(&key, self.now());
@@ -318,7 +328,7 @@ impl Service {
     /// Returns whether the node accepts a secret that came unencrypted from `plain_from`; `None`
     /// means that it did not cross a network unencrypted. Counts unencrypted secrets, and warns
     /// about the first.
-    fn accepts_secrets_from(&self, plain_from: Option<IpAddr>) -> bool {
+    pub fn accepts_secrets_from(&self, plain_from: Option<IpAddr>) -> bool {
         let Some(from) = plain_from else { return true };
         let earlier_count = self.auth.plain_keys.inc();
         if earlier_count == 0 {
@@ -330,11 +340,4 @@ impl Service {
         }
         self.settings.plain_keys || is_private(from)
     }
-}
-
-/// Returns whether a key may do nothing but read the metrics.
-fn is_only_for_metrics(key: &IssuedKey) -> bool {
-    Right::ALL
-        .into_iter()
-        .all(|right| right == Right::Metrics || !key.scope.allows_anywhere(right))
 }

@@ -1,6 +1,7 @@
 //! The reasons for which access is denied, and the error message for each.
 
 use gossip_cdn_protocol::model::grant::Invalid;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::lock::Retention;
 use gossip_cdn_schema::time::rfc3339;
@@ -23,8 +24,16 @@ pub enum Denial {
     /// Too many wrong passwords have come from the client's address. It has to wait for that many
     /// seconds.
     TooManyGuesses(u32),
-    /// The client's key lacks that right on the resource.
-    Lacks(Right),
+    /// No policy allows the client's key that action on the resource, or one denies it.
+    Lacks(Action),
+    /// The client has a key from STS, and the action would leave a right that outlasts it.
+    Temporary,
+    /// The admin key has called STS.
+    AdminKeyAtSts,
+    /// A role of the client's session was removed or replaced.
+    RoleEnded,
+    /// A client without a key wants to give an upload an ACL or a lock.
+    AnonymousAnnotation,
     /// The client's key may create objects, and this one exists.
     Exists,
     /// The client's key may remove the bucket, but not its settings.
@@ -84,7 +93,7 @@ impl Denial {
                 "too-many-guesses",
                 "Too many wrong passwords. Wait a minute.".to_owned(),
             ),
-            Self::Lacks(Right::Lock) => forbidden(
+            Self::Lacks(action) if action.right() == Right::Lock => forbidden(
                 "right",
                 "This retention or legal hold needs the lock right. Issue a key that has it, for \
                  example with `gossip-cdn key create --may read,write,delete,lock:BUCKET`.",
@@ -111,14 +120,37 @@ impl Denial {
                 "This could make existing content public, so it also needs the read right. Use a \
                  key that has it, or set the ACL with the upload.",
             ),
-            Self::Lacks(right) => {
+            Self::Lacks(action) => {
+                let right = if action.right() == Right::Get {
+                    Right::Read
+                } else {
+                    action.right()
+                };
                 let sentence = format!(
-                    "This key does not have the {} right here. Check its permissions, and which \
-                     buckets they name.",
+                    "This key does not have the {} right here, or a policy denies {action}. Check \
+                     its permissions, and which buckets they name. An admin can run `gossip-cdn \
+                     key explain`.",
                     right.name()
                 );
                 forbidden("right", &sentence)
             }
+            Self::Temporary => forbidden(
+                "right",
+                "A temporary key cannot create keys or links, or change policies, roles or \
+                 providers. Use a lasting key.",
+            ),
+            Self::AdminKeyAtSts => forbidden(
+                "right",
+                "The admin key gets no temporary keys. Use the root key or an issued key.",
+            ),
+            Self::RoleEnded => unauthenticated(
+                "key-revoked",
+                "A role of this session was changed or removed. Sign in again.",
+            ),
+            Self::AnonymousAnnotation => forbidden(
+                "right",
+                "An upload without a key can have neither an ACL nor a lock.",
+            ),
             Self::Exists => forbidden(
                 "exists",
                 "This name is already in use. The key has the create right, but replacing needs \

@@ -10,7 +10,7 @@ use gossip_cdn_protocol::model::grant::{
 };
 use gossip_cdn_protocol::{ContentHash, WallTime};
 
-use super::DEMO_SECRET;
+use super::{DEMO_SECRET, check_policy_names, is_temporary_id};
 use crate::{Error, Service};
 
 /// The longest validity period that a client can ask for, in seconds: ten years.
@@ -86,9 +86,11 @@ impl Service {
         let root_key = self.settings.root_key.as_ref();
         let is_root_id = root_key.is_some_and(|root| root.id == *id);
         let is_admin_id = AdminKey::node_of(id).is_some();
-        if is_root_id || is_admin_id {
-            let why =
-                format!("{id} is the id of the root key or of an admin key. Choose another one.");
+        if is_root_id || is_admin_id || is_temporary_id(id) {
+            let why = format!(
+                "{id} is the id of the root key or of an admin key, or begins like that of a \
+                 temporary key. Choose another one."
+            );
             return Err(Error::Invalid("bad-id", why));
         }
 
@@ -113,6 +115,10 @@ impl Service {
     /// nodes. Repeating the request for a chosen key returns the existing key.
     pub async fn issue_key(&self, request: KeyRequest) -> Result<IssuedKey, Error> {
         self.check_key_request(&request)?;
+        if request.scope.names().next().is_some() {
+            self.barriers.pass().await?;
+            check_policy_names(&*self.identities()?, &request.scope, "The key")?;
+        }
 
         let mut id = random_key_id()?;
         let mut secret = random_secret()?;
@@ -176,6 +182,7 @@ impl Service {
         let mut keys: Vec<_> = access
             .ledger()
             .entries()
+            .filter(|entry| !entry.key.is_signer())
             .map(|entry| (entry.clone(), access.check_key(&entry.key, now)))
             .collect();
         keys.sort_by(|(one, _), (other, _)| one.key.name.cmp(&other.key.name));

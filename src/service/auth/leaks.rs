@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 
-use super::SessionId;
+use super::is_session_id;
 use crate::{Error, Service};
 
 /// How many different wrong guesses an address may make in one [`WINDOW`]. Its two budgets add up
@@ -132,7 +132,7 @@ impl Comparison {
 
 /// Returns whether `id` has the form of the id of a generated key, an admin key or a session.
 fn is_generated_id(id: &str) -> bool {
-    id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || SessionId::parse(id).is_some()
+    id.parse::<KeyId>().is_ok() || AdminKey::node_of(id).is_some() || is_session_id(id)
 }
 
 /// Compares two texts in a time that does not show where they differ. [`Secret::matches`] is not

@@ -15,10 +15,12 @@
 mod stored;
 mod uploads;
 
+use std::sync::Arc;
+
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::{LinkContents, LinkCredential, SignedLink};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::grant::{Creator, Invalid, NEVER};
 use gossip_cdn_protocol::model::object::{Object, ObjectError};
 use gossip_cdn_protocol::model::signing::Signature;
@@ -29,9 +31,12 @@ use uuid::Uuid;
 
 pub use self::stored::LinkOptions;
 pub(super) use self::uploads::LinkUploads;
-use super::{AuthState, Denial, Principal, Resource, Shared};
+use super::{AuthState, Denial, Identity, Principal, Resource, Shared};
 use crate::barriers::Freshness;
 use crate::{Error, Service};
+
+/// For how many seconds the link of a person who has signed in lasts at most: a week.
+const MAX_SECONDS_OF_SUBJECT: u64 = 7 * 24 * 3600;
 
 /// What a client has sent with a shared link.
 pub struct LinkVisit<'a> {
@@ -71,6 +76,10 @@ impl Service {
     ) -> Result<SignedLink, Error> {
         self.authorize_sharing(principal, shared)?;
         let creator = self.creator(principal)?;
+        if principal.subject().is_some() {
+            let why = "A signed link has no room for your roles. Create one with POST /-/links.";
+            return Err(Error::Conflict("signed-link", why.to_owned()));
+        }
         let identity = self.store.identity();
         let random = clock::random_bytes().map_err(Error::internal)?;
         let contents = LinkContents {
@@ -87,7 +96,7 @@ impl Service {
     /// Verifies the shared link in a request for `resource`, and passes the request's barrier if
     /// the link is valid.
     ///
-    /// An invalid link is [`Principal::Rejected`] and not an error, because the resource may be
+    /// An invalid link is [`Identity::Rejected`] and not an error, because the resource may be
     /// public.
     pub async fn authenticate_link(
         &self,
@@ -112,7 +121,7 @@ impl Service {
                 if let Denial::Link(why) = denial {
                     self.on_invalid(why, visit.sender, None).await;
                 }
-                Ok(Principal::Rejected(denial))
+                Ok(Principal::rejected(denial))
             }
             verdict => verdict,
         }
@@ -126,13 +135,13 @@ impl Service {
         token: &SignedLink,
     ) -> Result<(), Error> {
         let contents = token.contents;
-        let is_admin = self.allows(principal, Right::Admin, Resource::Node);
+        let is_admin = self.allows(principal, Action::ManageAccess, Resource::Node);
         if self.creator(principal)? != contents.creator && !is_admin {
-            return Err(principal.refusal(Right::Admin).into());
+            return Err(principal.refusal(Action::ManageAccess).into());
         }
 
         match self.check_token(*token).await? {
-            Ok(()) => {
+            Ok(_) => {
                 let change = LedgerChange::RevokeLink {
                     id: token.id(),
                     until: contents.until,
@@ -155,14 +164,17 @@ impl Service {
         resource: Resource<'_>,
         freshness: &Freshness,
     ) -> Result<Principal, Error> {
-        self.check_token(token).await?.map_err(Denial::Link)?;
+        let creator = self.check_token(token).await?.map_err(Denial::Link)?;
 
         // The next check needs fresh records: the bucket may have been replaced, and only an
         // object's record says in which folder a GUID is.
         self.barriers.before_read(freshness, resource).await?;
         let contents = token.contents;
         let shared = self.shared_by(contents.target, contents.folder, resource)?;
-        Ok(Principal::reader_of(shared, Some(contents.creator)))
+        Ok(Principal::reader_of(
+            shared,
+            Some((contents.creator, creator)),
+        ))
     }
 
     /// Returns the blob or folder that a link shares. Fails unless `resource` is that blob, or is
@@ -229,8 +241,8 @@ impl Service {
     }
 
     /// Checks a token's signature, its expiry time, and that neither the link nor its creator is
-    /// revoked.
-    async fn check_token(&self, token: SignedLink) -> Result<Result<(), Invalid>, Error> {
+    /// revoked. Returns that creator.
+    async fn check_token(&self, token: SignedLink) -> Result<Result<Identity, Invalid>, Error> {
         let contents = token.contents;
         let mut access = self.driver.access()?;
         if access.signer_keys(contents.signer).is_err() {
@@ -244,32 +256,42 @@ impl Service {
                 .verify_signature(keys, &contents.signed_bytes(), token.signature)?;
             access.check_link(&token, self.now())
         });
-        if verdict.is_ok()
-            && let Creator::Issued(creator) = contents.creator
-        {
-            return self.check_key(creator).await;
+        match verdict {
+            Ok(()) => self.identity_of(contents.creator).await,
+            Err(why) => Ok(Err(why)),
         }
-        Ok(verdict)
     }
 
-    /// Checks that an issued key has the read right on what a link would share. The rights to get
-    /// and to list do not include sharing.
+    /// Returns the key that has created a link, if it is still valid. The caller has checked that
+    /// the alias of a configured key is not revoked.
+    async fn identity_of(&self, creator: Creator) -> Result<Result<Identity, Invalid>, Error> {
+        Ok(match creator {
+            Creator::AdminKey(_) => Ok(Identity::Admin),
+            Creator::RootKey(_) => Ok(Identity::Root),
+            Creator::Issued(id) => self
+                .valid_key(id)
+                .await?
+                .map(Arc::new)
+                .map(Identity::Issued),
+            Creator::Subject(_) => Err(Invalid::Unknown),
+        })
+    }
+
+    /// Checks that the principal may share what a link would open. The rights to get and to list do
+    /// not include that.
     fn authorize_sharing(&self, principal: &Principal, shared: &Shared) -> Result<(), Error> {
-        let Some(key) = principal.issued_key() else {
-            return Ok(());
-        };
-        let may_share = match shared {
-            Shared::Folder { bucket, prefix } => key.scope.allows(Right::Read, bucket, prefix),
+        let owner = self.buckets.owner;
+        let require = |resource| self.authorize_private(principal, Action::Share, resource);
+        match shared {
+            Shared::Folder { bucket, prefix } => require(Resource::Listing(owner, bucket, prefix)),
             Shared::Blob(blob) => match self.object_of(*blob)? {
-                Some(object) => key.scope.allows(Right::Read, &object.bucket, &object.key),
+                Some(object) => require(Resource::Object(owner, &object.bucket, &object.key)),
                 // The bucket of a deleted or unknown object is unknown, so no right covers it.
-                None => !blob.is_of_key(),
+                None if blob.is_of_key() && !principal.is_above_policies() => {
+                    Err(principal.refusal(Action::Share).into())
+                }
+                None => self.authorize_unless_denied(principal, Action::Share, Resource::Node),
             },
-        };
-        if may_share {
-            Ok(())
-        } else {
-            Err(Denial::Lacks(Right::Read).into())
         }
     }
 
@@ -277,6 +299,11 @@ impl Service {
     /// creator.
     fn end_of_link(&self, creator: &Principal, seconds: u64) -> Result<WallTime, Error> {
         let requested_end = self.expiry(seconds)?;
+        if creator.subject().is_some() && seconds > MAX_SECONDS_OF_SUBJECT {
+            // The node does not learn when a provider disables a person.
+            let why = "A link of a person who has signed in lasts for at most a week.";
+            return Err(Error::Invalid("bad-period", why.to_owned()));
+        }
         let end_of_key = creator.issued_key().map_or(NEVER, |key| key.until);
         Ok(requested_end.min(end_of_key))
     }
@@ -285,18 +312,28 @@ impl Service {
     /// open node, and if the principal has no key.
     fn creator(&self, principal: &Principal) -> Result<Creator, Error> {
         self.require_locked()?;
-        let creator = match principal {
-            Principal::Admin | Principal::AdminSession => {
+        if principal.temporary.is_some() {
+            return Err(Denial::Temporary.into());
+        }
+        let creator = match &principal.identity {
+            Identity::Admin | Identity::AdminSession => {
                 self.settings.link_aliases.admin.map(Creator::AdminKey)
             }
-            Principal::Root => self.settings.link_aliases.root.map(Creator::RootKey),
-            Principal::Issued(key) => Some(Creator::Issued(key.id)),
-            Principal::Anonymous
-            | Principal::Everybody
-            | Principal::Link(_)
-            | Principal::Rejected(_) => None,
+            Identity::Root => self.settings.link_aliases.root.map(Creator::RootKey),
+            Identity::Issued(key) => Some(Creator::Issued(key.id)),
+            Identity::Subject(subject) => Some(Creator::Subject(subject.number())),
+            Identity::Anonymous
+            | Identity::Everybody
+            | Identity::Link(_)
+            | Identity::Rejected(_) => None,
         };
-        Ok(creator.ok_or_else(|| principal.refusal(Right::Read))?)
+        Ok(creator.ok_or_else(|| principal.refusal(Action::Share))?)
+    }
+
+    /// Returns whether the principal can have a signed link to a blob that it has just uploaded.
+    pub fn signs_links_for(&self, principal: &Principal) -> bool {
+        let may_share = self.authorize_unless_denied(principal, Action::Share, Resource::Node);
+        principal.subject().is_none() && may_share.is_ok()
     }
 
     /// Returns the target of a new link: the value by which the link identifies what it shares.

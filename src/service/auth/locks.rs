@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::object::lock::{DAY, Retention};
 
@@ -43,7 +43,8 @@ pub(super) fn check_without_right(
     requested: Retention,
     now: WallTime,
 ) -> Result<(), Denial> {
-    let default = default_retention(config, now).ok_or(Denial::Lacks(Right::Lock))?;
+    let default =
+        default_retention(config, now).ok_or(Denial::Lacks(Action::PutObjectRetention))?;
     let is_shorter = requested.until.0.saturating_add(TOLERANCE_MS) < default.until.0;
     if is_shorter || requested.mode != default.mode {
         return Err(Denial::NotDefaultRetention(default));
@@ -54,7 +55,7 @@ pub(super) fn check_without_right(
     let is_longer = requested.until.0 > default.until.0.saturating_add(TOLERANCE_MS);
     let bucket_has_limit = config.max_retention_days.is_some();
     if is_longer && !bucket_has_limit && exceeds(requested, DAYS_WITHOUT_RIGHT, now) {
-        return Err(Denial::Lacks(Right::Lock));
+        return Err(Denial::Lacks(Action::PutObjectRetention));
     }
     check_length(config, requested, now)
 }
@@ -89,7 +90,10 @@ impl Buckets {
         let now = self.now();
 
         let resource = Resource::Object(self.owner, &object.bucket, &object.key);
-        let has_lock_right = author.check(Right::Lock, resource).is_ok();
+        let has_lock_right =
+            self.blobs
+                .authorizer
+                .permits(author, Action::PutObjectRetention, resource)?;
         if has_lock_right {
             check_length(&bucket.config, requested, now)?;
         } else if let Some(default) = default_retention(&bucket.config, now)

@@ -1,14 +1,15 @@
-//! Principals: who sent a request, and which rights their credential gives them.
+//! Principals: who sent a request, and in which circumstances.
 
 use std::sync::Arc;
 
-use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::model::grant::identity::Subject;
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
-use gossip_cdn_protocol::model::grant::scope::{KeyScope, Right};
+use gossip_cdn_protocol::model::grant::policy::{Action, Circumstances, Policy};
 use gossip_cdn_protocol::model::grant::stored_link::LinkId;
 use gossip_cdn_protocol::model::grant::{Creator, IssuedKey};
+use gossip_cdn_protocol::{BlobId, WallTime};
 
-use super::{Denial, Exposure, Resource};
+use super::{Denial, Resource};
 
 /// The number of the admin key in [`gossip_cdn_server::pool::Client::Key`]. It differs from all ids
 /// of issued keys, in which [`LINK_BIT`] is clear.
@@ -16,9 +17,20 @@ pub(crate) const ADMIN: u64 = LINK_BIT;
 /// The number of the root key in [`gossip_cdn_server::pool::Client::Key`].
 pub(crate) const ROOT: u64 = LINK_BIT | 1;
 
+/// The sender of a request, with all that a policy can test about that request.
+#[derive(Debug, Clone, Default)]
+pub struct Principal {
+    /// Who it is.
+    pub identity: Identity,
+    /// Present if it has used a key from STS.
+    pub temporary: Option<Arc<TemporaryTerms>>,
+    /// Without these, a condition on them allows nothing, and denies all that it can.
+    pub(super) circumstances: Option<Arc<Circumstances>>,
+}
+
 /// The sender of a request, as far as its credential proves it.
 #[derive(Debug, Clone, Default)]
-pub enum Principal {
+pub enum Identity {
     /// A client of a locked node that sent no credential.
     #[default]
     Anonymous,
@@ -26,16 +38,27 @@ pub enum Principal {
     Everybody,
     /// The admin key in the node's data folder.
     Admin,
-    /// A session of the admin key. A session of any other key has the principal of that key.
+    /// A session of the admin key. A session of any other key has the identity of that key.
     AdminSession,
     /// The root key in the node's configuration.
     Root,
     /// A key from the ledger.
     Issued(Arc<IssuedKey>),
+    /// A person or a workload with roles.
+    Subject(Arc<Subject>),
     /// A shared link.
     Link(Arc<LinkAccess>),
     /// A credential that is not valid. Its sender may do what an anonymous client may.
     Rejected(Denial),
+}
+
+/// What limits a key from STS, beyond the rights of its source.
+#[derive(Debug)]
+pub struct TemporaryTerms {
+    /// When it expires.
+    pub until: WallTime,
+    /// The session policy, which must allow each request too.
+    pub policy: Option<Policy>,
 }
 
 /// What the holder of a shared link may do.
@@ -43,11 +66,12 @@ pub enum Principal {
 pub struct LinkAccess {
     /// Where the link applies.
     pub shared: Shared,
-    /// The key that created the link; `None` for the visitor of a site.
-    pub creator: Option<Creator>,
+    /// Who created the link, as it is recorded and as it is now. The link has at most their present
+    /// rights. `None` for the visitor of a site.
+    pub creator: Option<(Creator, Identity)>,
     /// Whether it allows downloads and lists.
     pub may_read: bool,
-    /// The link's id, if it allows uploads. This permission is not a [`Right`], so only
+    /// The link's id, if it allows uploads. No route's own check accepts this permission, so only
     /// [`crate::Service::upload_by_link`] honours it.
     pub uploads: Option<LinkId>,
 }
@@ -66,20 +90,78 @@ pub enum Shared {
     },
 }
 
+impl From<Identity> for Principal {
+    fn from(identity: Identity) -> Self {
+        Self::of(identity)
+    }
+}
+
 impl Principal {
+    /// The node itself, or its operator.
+    pub const ADMIN: Self = Self::of(Identity::Admin);
+    /// Any client without a credential.
+    pub const ANONYMOUS: Self = Self::of(Identity::Anonymous);
+
+    const fn of(identity: Identity) -> Self {
+        Self {
+            identity,
+            temporary: None,
+            circumstances: None,
+        }
+    }
+
+    /// Returns the principal of a client whose credential is not valid.
+    pub fn rejected(denial: Denial) -> Self {
+        Self::of(Identity::Rejected(denial))
+    }
+
     /// Returns the principal of a client whose link allows reading `shared`, and no uploads.
-    pub fn reader_of(shared: Shared, creator: Option<Creator>) -> Self {
-        Self::Link(Arc::new(LinkAccess {
+    pub fn reader_of(shared: Shared, creator: Option<(Creator, Identity)>) -> Self {
+        Self::of(Identity::Link(Arc::new(LinkAccess {
             shared,
             creator,
             may_read: true,
             uploads: None,
-        }))
+        })))
+    }
+
+    /// Adds the circumstances of the request. They are examined only if a policy can apply.
+    pub fn under(mut self, circumstances: impl FnOnce() -> Circumstances) -> Self {
+        if !self.is_above_policies() {
+            let mut circumstances = circumstances();
+            circumstances.may_be_rebound &= !self.has_key();
+            self.circumstances = Some(Arc::new(circumstances));
+        }
+        self
+    }
+
+    /// Returns this principal as if its request had the header `x-amz-acl: public-read`. There are
+    /// other ways to ask for that ACL, and a condition must hold for all of them.
+    pub(super) fn with_public_acl(&self) -> Self {
+        let mut principal = self.clone();
+        if let Some(circumstances) = &mut principal.circumstances {
+            Arc::make_mut(circumstances).acl = Some("public-read".to_owned());
+        }
+        principal
+    }
+
+    /// Returns whether no policy can restrict this principal.
+    pub fn is_above_policies(&self) -> bool {
+        let has_all_rights = matches!(
+            self.identity,
+            Identity::Everybody | Identity::Admin | Identity::AdminSession | Identity::Root
+        );
+        has_all_rights && self.temporary.is_none()
+    }
+
+    /// Returns whether the client has sent a credential that is not valid.
+    pub fn is_rejected(&self) -> bool {
+        matches!(self.identity, Identity::Rejected(_))
     }
 
     /// Returns what the client's shared link allows, if it has a valid one.
     pub fn link(&self) -> Option<&LinkAccess> {
-        if let Self::Link(link) = self {
+        if let Identity::Link(link) = &self.identity {
             Some(link)
         } else {
             None
@@ -91,10 +173,19 @@ impl Principal {
         self.link().is_some_and(|link| link.uploads.is_some())
     }
 
-    /// Returns the client's key, if it is an issued one.
+    /// Returns the client's key or the parent of its session, if that is an issued key.
     pub fn issued_key(&self) -> Option<&IssuedKey> {
-        if let Self::Issued(key) = self {
+        if let Identity::Issued(key) = &self.identity {
             Some(key)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the person or the workload that a provider has vouched for, if the client is one.
+    pub fn subject(&self) -> Option<&Subject> {
+        if let Identity::Subject(subject) = &self.identity {
+            Some(subject)
         } else {
             None
         }
@@ -103,64 +194,59 @@ impl Principal {
     /// Returns the number of the client's key, if a person has chosen its secret. Such a secret may
     /// be weak, so guesses at it are throttled under this number.
     pub fn guessable_key(&self) -> Option<u64> {
-        if matches!(self, Self::Root) {
-            return Some(ROOT);
-        }
-        let key = self.issued_key()?;
-        key.chosen_id.is_some().then_some(key.id.0)
+        let is_chosen = matches!(self.identity, Identity::Root)
+            || self.issued_key().is_some_and(|key| key.chosen_id.is_some());
+        self.identity
+            .number()
+            .filter(|_| is_chosen && self.temporary.is_none())
     }
 
-    /// Checks that the client has a valid key of any scope, or needs none because the node is open.
+    /// Returns whether the client has a valid key of any scope, or needs none because the node is
+    /// open.
+    pub fn has_key(&self) -> bool {
+        !matches!(
+            self.identity,
+            Identity::Anonymous | Identity::Link(_) | Identity::Rejected(_)
+        )
+    }
+
+    /// Fails unless the client [has a key](Self::has_key).
     pub fn require_key(&self) -> Result<(), Denial> {
-        match self {
-            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => {
-                Ok(())
-            }
-            Self::Anonymous | Self::Link(_) | Self::Rejected(_) => Err(self.refusal(Right::Read)),
-        }
-    }
-
-    /// Checks that the client's credential gives it the right on the resource, without regard to
-    /// what is public or who owns a bucket. Returns who else may see the response.
-    pub(crate) fn check(&self, right: Right, resource: Resource<'_>) -> Result<Exposure, Denial> {
-        let is_in_bucket = matches!(
-            resource,
-            Resource::Bucket(_)
-                | Resource::PartOf(_)
-                | Resource::Object(..)
-                | Resource::Listing(..)
-        );
-        let refuses_sessions = matches!(resource, Resource::Invitation | Resource::OwnerKey);
-        let needs_admin_key = refuses_sessions || matches!(resource, Resource::Membership);
-
-        match self {
-            Self::Everybody if is_in_bucket => Ok(Exposure::Unguarded),
-            Self::Everybody => Ok(Exposure::Public),
-            Self::AdminSession if refuses_sessions => Err(Denial::NeedsAdminKey),
-            Self::Root | Self::Issued(_) if needs_admin_key => Err(Denial::NeedsAdminKey),
-            Self::Admin | Self::AdminSession | Self::Root => Ok(Exposure::Private),
-            Self::Issued(key) if is_in_scope(&key.scope, right, resource) => Ok(Exposure::Private),
-            Self::Link(link)
-                if right.is_reading() && link.may_read && link.shared.opens(resource) =>
-            {
-                Ok(Exposure::Shared)
-            }
-            Self::Anonymous | Self::Issued(_) | Self::Link(_) | Self::Rejected(_) => {
-                Err(self.refusal(right))
-            }
+        if self.has_key() {
+            Ok(())
+        } else {
+            Err(self.refusal(Action::ReadNode))
         }
     }
 
     /// Returns the reason to give when the client is refused. The reason does not depend on the
     /// resource, so it reveals nothing about the resource.
-    pub(crate) fn refusal(&self, right: Right) -> Denial {
+    pub fn refusal(&self, action: Action) -> Denial {
+        match &self.identity {
+            Identity::Rejected(denial) => *denial,
+            Identity::Link(link) if link.creator.is_some() => Denial::BeyondLink,
+            Identity::Anonymous | Identity::Link(_) => Denial::NoKey,
+            Identity::Everybody
+            | Identity::Admin
+            | Identity::AdminSession
+            | Identity::Root
+            | Identity::Issued(_)
+            | Identity::Subject(_) => Denial::Lacks(action),
+        }
+    }
+}
+
+impl Identity {
+    /// Returns the number of this key or subject, or of the creator of this link. Pools and limits
+    /// count by it.
+    pub(crate) fn number(&self) -> Option<u64> {
         match self {
-            Self::Rejected(denial) => *denial,
-            Self::Link(link) if link.creator.is_some() => Denial::BeyondLink,
-            Self::Anonymous | Self::Link(_) => Denial::NoKey,
-            Self::Everybody | Self::Admin | Self::AdminSession | Self::Root | Self::Issued(_) => {
-                Denial::Lacks(right)
-            }
+            Self::Admin | Self::AdminSession => Some(ADMIN),
+            Self::Root => Some(ROOT),
+            Self::Issued(key) => Some(key.id.0),
+            Self::Subject(subject) => Some(subject.number().0),
+            Self::Link(link) => link.creator.as_ref()?.1.number(),
+            Self::Everybody | Self::Anonymous | Self::Rejected(_) => None,
         }
     }
 }
@@ -178,33 +264,6 @@ impl Shared {
                 Resource::Object(_, name, key) | Resource::Listing(_, name, key),
             ) => name == bucket && key.starts_with(prefix),
             _ => false,
-        }
-    }
-}
-
-/// Returns whether the scope of an issued key includes the right on the resource.
-fn is_in_scope(scope: &KeyScope, right: Right, resource: Resource<'_>) -> bool {
-    match resource {
-        Resource::Node | Resource::Blob(_) => scope.allows_everywhere(right),
-        Resource::Membership | Resource::Invitation | Resource::OwnerKey => false,
-        Resource::Bucket(bucket) => scope.allows_bucket(right, bucket),
-        // Any right in a bucket lets a key learn that the bucket exists.
-        Resource::PartOf(bucket) if right == Right::Read => {
-            [Right::Get, Right::List, Right::Create, Right::Delete]
-                .into_iter()
-                .any(|right| scope.allows_part_of(right, bucket))
-        }
-        Resource::PartOf(bucket) => scope.allows_part_of(right, bucket),
-        // Reading a listing includes downloading all its objects. The list right alone gives only
-        // their names.
-        Resource::Listing(_, bucket, prefix) if right == Right::Read => {
-            scope.allows(Right::Get, bucket, prefix) && scope.allows(Right::List, bucket, prefix)
-        }
-        Resource::Object(_, bucket, key) if right == Right::Read => {
-            scope.allows(Right::Get, bucket, key)
-        }
-        Resource::Object(_, bucket, key) | Resource::Listing(_, bucket, key) => {
-            scope.allows(right, bucket, key)
         }
     }
 }

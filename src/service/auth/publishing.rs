@@ -6,7 +6,7 @@
 //!    too, whether it is done with an ACL, a copy, a restore, or by removing the version that hides
 //!    an earlier one.
 
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::{Action, Target, Truth};
 
 use super::{Denial, Principal, Resource};
 use crate::buckets::{Bucket, check_public_name};
@@ -23,9 +23,17 @@ impl Service {
         if bucket.config.access_block().block_acls {
             return Err(Denial::PublicAccessBlocked.into());
         }
-        let is_allowed = bucket.config.is_public_key(key)
+        let object = Target::Object(&bucket.name, key);
+        let is_public = bucket
+            .config
+            .allows_everybody(Action::GetObject, object, None);
+        let is_allowed = is_public == Truth::Yes
             || bucket.config.allows_public_uploads
-            || self.allows(principal, Right::Admin, Resource::Bucket(&bucket.name));
+            || self.allows(
+                principal,
+                Action::PutBucketAcl,
+                Resource::Bucket(&bucket.name),
+            );
         if !is_allowed {
             return Err(Denial::PublicUpload.into());
         }
@@ -41,9 +49,9 @@ impl Service {
         key: &str,
     ) -> Result<(), Error> {
         let object = Resource::Object(self.buckets.owner, &bucket.name, key);
-        match principal.check(Right::Read, object) {
-            Ok(_) => Ok(()),
-            Err(_) => Err(Denial::Disclosure.into()),
+        match self.authorize_private(principal, Action::GetObject, object) {
+            Err(Error::Denied(_)) => Err(Denial::Disclosure.into()),
+            verdict => verdict,
         }
     }
 
@@ -69,7 +77,7 @@ impl Service {
             };
             if let Some(object) = version.object()
                 && object.is_archived
-                && bucket.config.is_public_if_current(object)
+                && bucket.config.publishes(object) != Truth::No
             {
                 return Err(refusal);
             }

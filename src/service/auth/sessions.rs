@@ -16,10 +16,10 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::{CREATOR_BITS, LINK_BIT};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::grant::{Invalid, KeyId, Secret};
 
-use super::{Denial, KnownKey, Principal, Resource};
+use super::{Denial, Identity, KnownKey, Principal, Resource, is_session_id, is_temporary_id};
 use crate::{Error, Service};
 
 /// For how many seconds a session lasts at most: a week.
@@ -70,17 +70,16 @@ impl<'a> SessionId<'a> {
     /// of the parent key. The other bits are a hash, so that a client cannot choose the id of
     /// another link or session.
     fn ledger_id(self) -> KeyId {
-        let mut hash = [0; 8];
-        blake3::Hasher::new()
-            .update(self.text.as_bytes())
-            .finalize_xof()
-            .fill(&mut hash);
-        let hash_bits = u64::from_be_bytes(hash) & !CREATOR_BITS;
-
-        let creator_bits = match self.parent.parse() {
-            Ok(KeyId(parent)) => parent & CREATOR_BITS,
-            Err(_) => 0, // Only a generated key has a numeric id.
+        let hash_of = |text: &str| {
+            let hash = blake3::hash(text.as_bytes());
+            u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
         };
+        let hash_bits = hash_of(self.text) & !CREATOR_BITS;
+        let creator_bits = CREATOR_BITS
+            & match self.parent.parse() {
+                Ok(KeyId(parent)) => parent,
+                Err(_) => hash_of(self.parent), // Only a generated key has a numeric id.
+            };
         KeyId(LINK_BIT | creator_bits | hash_bits)
     }
 }
@@ -101,7 +100,7 @@ impl Service {
         seconds: u64,
     ) -> Result<SessionKey, Error> {
         self.require_locked()?;
-        if SessionId::parse(parent).is_some() {
+        if is_session_id(parent) {
             return Err(Denial::Session.into());
         }
         if !(1..=MAX_SESSION_SECONDS).contains(&seconds) {
@@ -132,12 +131,15 @@ impl Service {
     /// Revokes the session `id` on all nodes. The client has authenticated with that session.
     pub async fn end_session(&self, principal: &Principal, id: &str) -> Result<(), Error> {
         self.require_locked()?;
+        if is_temporary_id(id) {
+            return self.end_sign_in(id).await;
+        }
         let why =
             "This key is not that of a session. To end an issued key, use `gossip-cdn key revoke`.";
         let session =
             SessionId::parse(id).ok_or_else(|| Error::Conflict("no-session", why.to_owned()))?;
 
-        let is_admin = self.allows(principal, Right::Admin, Resource::Node);
+        let is_admin = self.allows(principal, Action::ManageAccess, Resource::Node);
         let change = LedgerChange::RevokeLink {
             id: session.ledger_id(),
             until: session.until,
@@ -175,8 +177,8 @@ impl Service {
         // The parent is the access key that began the session. The session's secret is derived from
         // the parent's.
         let secret = secret_of(session.text, &parent.secret);
-        let principal = if matches!(parent.principal, Principal::Admin) {
-            Principal::AdminSession
+        let principal = if matches!(parent.principal.identity, Identity::Admin) {
+            Identity::AdminSession.into()
         } else {
             parent.principal
         };

@@ -25,7 +25,8 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::Instant;
 
-use super::{Denial, ROOT};
+use super::Denial;
+use super::principal::ROOT;
 
 /// The default limit of failed logins for each address and minute.
 pub const FAILED_LOGINS: u32 = 20;

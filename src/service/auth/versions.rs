@@ -4,12 +4,12 @@
 //! new version to [`Service::authorize_new_version`]. Every edit of an existing version passes
 //! [`Service::edit`], which checks it here.
 
-use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_protocol::model::grant::policy::Action;
+use gossip_cdn_protocol::model::object::edit::{Annotation, EditKind};
 use gossip_cdn_protocol::model::object::{Acl, Object};
 use gossip_cdn_protocol::{BlobId, Payload, Version, VersionId};
 
-use super::{Principal, Resource, locks};
+use super::{Denial, Principal, Resource, locks};
 use crate::buckets::Bucket;
 use crate::{Error, Service};
 
@@ -22,17 +22,29 @@ impl Service {
         object: &Object,
     ) -> Result<(), Error> {
         let key = &object.key;
+        let resource = Resource::Object(self.buckets.owner, &bucket.name, key);
+        let is_locked = object.retention.is_some() || object.legal_hold == Some(true);
+        if !author.has_key() && (is_locked || object.acl.is_some()) {
+            return Err(Denial::AnonymousAnnotation.into());
+        }
+        if !object.tags.0.is_empty() {
+            self.authorize_unless_denied(author, Action::PutObjectTagging, resource)?;
+        }
         if object.acl == Some(Acl::PublicRead) {
+            let author = &author.with_public_acl();
+            self.authorize(author, Action::CreateObject, resource)?;
+            self.authorize_unless_denied(author, Action::PutObjectAcl, resource)?;
             self.authorize_public_acl(author, bucket, key)?;
         }
         if object.legal_hold == Some(true) {
-            self.authorize_locking(author, bucket, key)?;
+            self.authorize(author, Action::PutObjectLegalHold, resource)?;
         }
         let Some(retention) = object.retention else {
             return Ok(());
         };
 
-        let has_lock_right = self.authorize_locking(author, bucket, key).is_ok();
+        self.authorize_unless_denied(author, Action::PutObjectRetention, resource)?;
+        let has_lock_right = self.allows(author, Action::PutObjectRetention, resource);
         if has_lock_right {
             locks::check_length(&bucket.config, retention, self.now())?;
         } else {
@@ -60,25 +72,28 @@ impl Service {
         self.authorize_new_version(author, &bucket, object)
     }
 
-    /// Checks the rights that `action` needs on `key`, beyond the right to delete or replace it,
-    /// which the caller has checked.
+    /// Checks the rights that `edit` needs on `key`.
     pub(crate) fn authorize_edit(
         &self,
         author: &Principal,
         bucket: &Bucket,
         key: &str,
-        action: &Action,
+        edit: &EditKind,
     ) -> Result<(), Error> {
         let object = Resource::Object(self.buckets.owner, &bucket.name, key);
-        let require = |right| self.authorize_private(author, right, object);
-        match action {
-            Action::Mark | Action::ImportMarker(_) | Action::Resolve(_) => Ok(()),
-            Action::Destroy(_) => {
-                require(Right::Destroy)?;
+        let require = |action| self.authorize(author, action, object).map(drop);
+        match edit {
+            EditKind::Mark | EditKind::ImportMarker(_) => require(Action::DeleteObject),
+            EditKind::Resolve(_) => require(Action::PutObject),
+            EditKind::Destroy(_) => {
+                require(Action::DeleteObject)?;
+                require(Action::DeleteObjectVersion)?;
                 self.authorize_uncovering(author, bucket, key)
             }
-            Action::Revert(id) => {
-                require(Right::Read)?;
+            EditKind::Revert(id) => {
+                require(Action::PutObject)?;
+                self.authorize_private(author, Action::GetObject, object)?;
+                self.authorize_private(author, Action::GetObjectVersion, object)?;
                 let (_, version) = self
                     .buckets
                     .version(&bucket.name, key, *id)?
@@ -90,35 +105,28 @@ impl Service {
                     .ok_or(Error::UnknownVersion)?;
                 self.authorize_new_version(author, bucket, restored_object)
             }
-            Action::Annotate { annotation, .. } => match annotation {
+            EditKind::Annotate { annotation, .. } => match annotation {
                 Annotation::Acl(Acl::PublicRead) => {
+                    self.authorize(&author.with_public_acl(), Action::PutObjectAcl, object)?;
                     self.authorize_public_acl(author, bucket, key)?;
                     self.authorize_disclosure(author, bucket, key)
                 }
+                Annotation::Acl(Acl::Private) => require(Action::PutObjectAcl),
                 Annotation::Retention(Some(retention)) => {
-                    self.authorize_locking(author, bucket, key)?;
+                    require(Action::PutObjectRetention)?;
                     Ok(locks::check_length(&bucket.config, *retention, self.now())?)
                 }
-                Annotation::Retention(None) | Annotation::LegalHold(true) => {
-                    self.authorize_locking(author, bucket, key)
-                }
+                Annotation::Retention(None) => require(Action::PutObjectRetention),
+                Annotation::LegalHold(true) => require(Action::PutObjectLegalHold),
                 Annotation::LegalHold(false) => {
-                    self.authorize_locking(author, bucket, key)?;
-                    require(Right::Destroy)
+                    require(Action::PutObjectLegalHold)?;
+                    require(Action::DeleteObjectVersion)
                 }
-                Annotation::Acl(Acl::Private) | Annotation::Tags(_) => require(Right::Write),
+                // Both operations of S3 can remove all tags.
+                Annotation::Tags(tags) if tags.0.is_empty() => require(Action::PutObjectTagging)
+                    .or_else(|_| require(Action::DeleteObjectTagging)),
+                Annotation::Tags(_) => require(Action::PutObjectTagging),
             },
         }
-    }
-
-    /// Checks that the author has the lock right on `key`.
-    fn authorize_locking(
-        &self,
-        author: &Principal,
-        bucket: &Bucket,
-        key: &str,
-    ) -> Result<(), Error> {
-        let object = Resource::Object(self.buckets.owner, &bucket.name, key);
-        self.authorize_private(author, Right::Lock, object)
     }
 }

@@ -29,7 +29,7 @@ use uuid::Uuid;
 
 use super::Blobs;
 use crate::Error;
-use crate::auth::Principal;
+use crate::auth::{Identity, Principal};
 
 /// How long an undecided request is remembered. Clients give up their retries sooner.
 const REMEMBER_FOR: Duration = Duration::from_mins(10);
@@ -263,14 +263,14 @@ impl Blobs {
 
 /// Returns a name for the author's credentials that is the same at every node.
 fn credentials_of(author: &Principal) -> String {
-    match author {
-        Principal::Issued(key) => key.id.to_string(),
-        Principal::Admin | Principal::AdminSession => "admin".to_owned(),
-        Principal::Root => "root".to_owned(),
-        Principal::Anonymous
-        | Principal::Everybody
-        | Principal::Link(_)
-        | Principal::Rejected(_) => "everybody".to_owned(),
+    match &author.identity {
+        Identity::Issued(key) => key.id.to_string(),
+        Identity::Subject(subject) => subject.name.clone(),
+        Identity::Admin | Identity::AdminSession => "admin".to_owned(),
+        Identity::Root => "root".to_owned(),
+        Identity::Anonymous | Identity::Everybody | Identity::Link(_) | Identity::Rejected(_) => {
+            "everybody".to_owned()
+        }
     }
 }
 

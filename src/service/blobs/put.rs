@@ -26,7 +26,7 @@ use gossip_cdn_platform::stage::Stages;
 use gossip_cdn_protocol::io::{Barrier, Counting, Write, WriteError, Written};
 use gossip_cdn_protocol::model::blocks::{BLOCK_SIZE, Cutting, Extent};
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, Content, Payload, Record, StoreError};
@@ -334,6 +334,7 @@ impl Blobs {
             author,
         } = arrived;
         let payload = kept.describe(media_type, kind);
+        let may_replace = self.authorize_upload(&author, payload.object())?;
         let space = match blob {
             Some(blob) => {
                 self.quotas
@@ -344,13 +345,13 @@ impl Blobs {
         };
 
         // An author who may only create gets a precondition below, so that nothing is replaced.
-        let is_create_only = blob.is_some() && !may_replace(&author, &payload);
+        let is_create_only = blob.is_some() && !may_replace;
         let is_blob_at_object_guid =
             payload.object().is_none() && blob.is_some_and(BlobId::is_of_key);
         if is_create_only && is_blob_at_object_guid {
             // This would store a bare blob under the GUID of an object. The create right in the
             // object's bucket does not allow that.
-            return Err(Denial::Lacks(Right::Write).into());
+            return Err(Denial::Lacks(Action::PutBlob).into());
         }
 
         // The encrypted fields of a payload depend on its GUID, so the core cannot choose that.
@@ -464,16 +465,32 @@ impl Blobs {
         self.counts.uploads.inc();
         self.counts.uploaded_bytes.inc_by(payload.size);
     }
-}
 
-/// Returns whether the author may replace an existing version with `payload`, and not only create a
-/// new blob. Only an issued key can lack that right.
-fn may_replace(author: &Principal, payload: &Payload) -> bool {
-    let Some(key) = author.issued_key() else {
-        return true;
-    };
-    match payload.object() {
-        Some(object) => key.scope.allows(Right::Put, &object.bucket, &object.key),
-        None => key.scope.allows_everywhere(Right::Put),
+    /// Checks that the author may upload `object`, or else a blob outside buckets. Returns whether
+    /// they may also replace an existing version. Every upload passes this when it ends, whatever
+    /// its route has checked before.
+    pub(crate) fn authorize_upload(
+        &self,
+        author: &Principal,
+        object: Option<&Object>,
+    ) -> Result<bool, Error> {
+        if author.is_above_policies() {
+            return Ok(true);
+        }
+        let (create, replace, resource) = match object {
+            Some(Object { bucket, key, .. }) => {
+                let resource = Resource::Object(self.store.identity().owner(), bucket, key);
+                (Action::CreateObject, Action::PutObject, resource)
+            }
+            None => (Action::CreateBlob, Action::PutBlob, Resource::Node),
+        };
+        if author.has_upload_link() {
+            self.authorizer
+                .check_for_creator(author, create, resource)?;
+            return Ok(false);
+        }
+        // Whoever may replace may also create, unless that is denied by its own name.
+        self.authorizer.check(author, create, resource)?;
+        self.authorizer.permits(author, replace, resource)
     }
 }

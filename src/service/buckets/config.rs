@@ -4,6 +4,7 @@ use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::events::EventRule;
 use gossip_cdn_protocol::model::bucket::site::RELEASE_PREFIX;
+use gossip_cdn_protocol::model::grant::policy::Policy;
 use gossip_cdn_schema::keys::has_plain_urls;
 
 use crate::Error;
@@ -38,7 +39,7 @@ fn check_public_access(
         .iter()
         .any(|prefix| !before.has_public_prefix(prefix));
     let adds_listing = after.is_listable && !before.is_listable;
-    let adds_policy = after.policy.is_some() && after.policy != before.policy;
+    let adds_policy = after.has_public_policy() && after.policy != before.policy;
     let adds_public_uploads = after.allows_public_uploads && !before.allows_public_uploads;
     let adds_releases = after.has_releases() && !before.has_releases();
 
@@ -54,6 +55,13 @@ fn check_public_access(
         return Err(Denial::PublicAccessBlocked.into());
     }
 
+    let has_public_writes = after.policy.as_ref().is_some_and(Policy::has_public_writes);
+    if has_public_writes && after.site.is_some() {
+        return refuse(
+            "The policy of a bucket with a site cannot let everybody upload or delete. Use another \
+             bucket for that.",
+        );
+    }
     if after.ignores_acls && after.allows_public_uploads {
         return refuse(
             "A bucket that ignores ACLs cannot have public uploads. Set either --ignore-acls or \

@@ -54,12 +54,12 @@ impl Service {
     async fn abort_imported_uploads(&self, bucket: &str) -> Result<(), Error> {
         let uploads = self
             .multipart
-            .list(&Principal::Admin, &Freshness::latest(), bucket, "")
+            .list(&Principal::ADMIN, &Freshness::latest(), bucket, "")
             .await?;
         for (upload, _) in uploads {
             if upload.object.imported.is_some() {
                 let named_upload = NamedUpload {
-                    author: &Principal::Admin,
+                    author: &Principal::ADMIN,
                     id: &upload.id.to_string(),
                     bucket,
                     key: &upload.object.key,

@@ -9,8 +9,9 @@ use futures_util::future::{BoxFuture, LocalBoxFuture, join};
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::condition::{Change, Precondition};
+use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation};
+use gossip_cdn_protocol::model::object::edit::{Annotation, EditKind};
 use gossip_cdn_protocol::model::version::PayloadKind;
 use gossip_cdn_protocol::{BlobId, NetworkTime, Payload, Version, VersionId};
 use gossip_cdn_schema::site::Series;
@@ -165,6 +166,15 @@ impl Buckets {
         options: &WriteOptions,
     ) -> Result<Written, Error> {
         self.check_holds_no_settings(bucket, blob)?;
+        // A request by GUID may have been authorized before this node knew the object's key.
+        if !author.is_above_policies()
+            && let Some(record) = self.store.blob(blob)?
+            && let Some((bucket, key)) = record.place()
+        {
+            let object = Resource::Object(self.owner, bucket, key);
+            let action = policy::Action::DeleteObject;
+            self.blobs.authorizer.check(author, action, object)?;
+        }
         let write = Write {
             bucket: Some(bucket.to_owned()),
             ..options.write(Some(blob), Change::Delete)
@@ -367,13 +377,14 @@ fn begins_retention(change: &Change, has_default_retention: bool) -> bool {
             has_own_retention || has_default_retention
         }
         Change::Edit(edit) => match &edit.action {
-            Action::Revert(_) => has_default_retention,
-            Action::Annotate { annotation, .. } => {
+            EditKind::Revert(_) => has_default_retention,
+            EditKind::Annotate { annotation, .. } => {
                 matches!(annotation, Annotation::Retention(Some(_)))
             }
-            Action::Mark | Action::ImportMarker(_) | Action::Destroy(_) | Action::Resolve(_) => {
-                false
-            }
+            EditKind::Mark
+            | EditKind::ImportMarker(_)
+            | EditKind::Destroy(_)
+            | EditKind::Resolve(_) => false,
         },
         Change::Configure(_)
         | Change::Begin(_)

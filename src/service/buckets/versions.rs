@@ -8,8 +8,8 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::io::{Barrier, Write, Written};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
-use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
+use gossip_cdn_protocol::model::grant::policy;
+use gossip_cdn_protocol::model::object::edit::{Annotation, Edit, EditKind};
 use gossip_cdn_protocol::model::object::lock::{Clearance, LockMode};
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, WallTime};
@@ -21,6 +21,7 @@ use super::{Bucket, Buckets, RequiredBucket};
 use crate::auth::{Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
+use crate::quota::Reservation;
 use crate::{Error, Service};
 
 /// How many versions one step of a revert looks at.
@@ -213,7 +214,7 @@ impl Service {
         author: &'a Principal,
         bucket: &'a Bucket,
         key: &'a str,
-        action: Action,
+        action: EditKind,
         bypasses_governance: bool,
         options: &'a WriteOptions,
     ) -> LocalBoxFuture<'a, Result<Written, Error>> {
@@ -226,24 +227,23 @@ impl Service {
         author: &Principal,
         bucket: &Bucket,
         key: &str,
-        action: Action,
+        action: EditKind,
         bypasses_governance: bool,
         options: &WriteOptions,
     ) -> Result<Written, Error> {
         self.authorize_edit(author, bucket, key, &action)?;
-        if !matches!(action, Action::Destroy(_)) {
-            self.blobs.quotas.charge(author, RECORD_OVERHEAD).await?;
-        }
+        let _reservation = self.charge_edit(author, &bucket.name, key, &action).await?;
 
         // The leader enforces object locks. The clearance tells it the current time, and whether
         // the author may bypass governance mode. With the default time, no retention counts as
         // ended.
         let mut clearance = Clearance::default();
         let changes_existing_version =
-            matches!(action, Action::Destroy(_) | Action::Annotate { .. });
+            matches!(action, EditKind::Destroy(_) | EditKind::Annotate { .. });
         if changes_existing_version && bucket.config.lock.is_some() {
+            let object = Resource::Object(self.buckets.owner, &bucket.name, key);
             clearance.bypasses_governance = bypasses_governance
-                && self.allows(author, Right::Admin, Resource::Bucket(&bucket.name));
+                && self.allows(author, policy::Action::BypassGovernanceRetention, object);
             clearance.now = self.agreed_time().await?.unwrap_or_default();
             if clearance.bypasses_governance {
                 self.audit_bypass(author, &bucket.name, key, &action, clearance.now)?;
@@ -259,6 +259,44 @@ impl Service {
         self.buckets.submit(author, edit, options).await
     }
 
+    /// Charges an edit to the quota of its author, and reserves the space for its tags.
+    async fn charge_edit(
+        &self,
+        author: &Principal,
+        bucket: &str,
+        key: &str,
+        action: &EditKind,
+    ) -> Result<Option<Reservation>, Error> {
+        let quotas = &self.blobs.quotas;
+        let EditKind::Annotate {
+            version,
+            annotation: Annotation::Tags(tags),
+        } = action
+        else {
+            if !matches!(action, EditKind::Destroy(_)) {
+                quotas.charge(author, RECORD_OVERHEAD).await?;
+            }
+            return Ok(None);
+        };
+
+        let current = self.buckets.id(bucket, key);
+        let edited = match version {
+            Some(id) => self.buckets.version(bucket, key, *id)?,
+            None => {
+                let record = self.store.blob(current)?.unwrap_or_default();
+                record.winner().map(|winner| (current, winner.clone()))
+            }
+        };
+        let mut reservation = None;
+        if let Some((blob, version)) = edited
+            && let Some(payload) = version.content.payload()
+        {
+            reservation = quotas.reserve_tags(blob, payload, tags).await?;
+        }
+        quotas.charge(author, RECORD_OVERHEAD + tags.size()).await?;
+        Ok(reservation)
+    }
+
     /// Writes to the audit log if an edit overrides a retention in governance mode. Call it before
     /// the edit, which may take effect even if its request fails.
     fn audit_bypass(
@@ -266,20 +304,20 @@ impl Service {
         author: &Principal,
         bucket: &str,
         key: &str,
-        action: &Action,
+        action: &EditKind,
         now: WallTime,
     ) -> Result<(), Error> {
         let (version_id, purpose) = match action {
-            Action::Destroy(id) => (Some(*id), "remove the version"),
-            Action::Annotate {
+            EditKind::Destroy(id) => (Some(*id), "remove the version"),
+            EditKind::Annotate {
                 version,
                 annotation: Annotation::Retention(_),
             } => (*version, "change the retention"),
-            Action::Annotate { .. }
-            | Action::Mark
-            | Action::ImportMarker(_)
-            | Action::Revert(_)
-            | Action::Resolve(_) => return Ok(()),
+            EditKind::Annotate { .. }
+            | EditKind::Mark
+            | EditKind::ImportMarker(_)
+            | EditKind::Revert(_)
+            | EditKind::Resolve(_) => return Ok(()),
         };
         let payload = match version_id {
             Some(id) => self.buckets.payload_of_version(bucket, key, id)?,
@@ -323,8 +361,13 @@ impl Service {
         is_dry_run: bool,
     ) -> Result<Reverted, Error> {
         let folder = Resource::Listing(self.buckets.owner, bucket, prefix);
-        for right in [Right::Read, Right::Write, Right::Delete] {
-            self.authorize_private(author, right, folder)?;
+        for action in [
+            policy::Action::ListBucketVersions,
+            policy::Action::GetObjectVersion,
+            policy::Action::PutObject,
+            policy::Action::DeleteObject,
+        ] {
+            self.authorize_private(author, action, folder)?;
         }
 
         let freshness = Freshness::latest();
@@ -346,7 +389,7 @@ impl Service {
             .iter()
             .filter(|(_, is_latest)| *is_latest)
             .map(|(version, _)| version.key.as_str());
-        let actions: Vec<Option<Action>> = stream::iter(keys)
+        let actions: Vec<Option<EditKind>> = stream::iter(keys)
             .map(|key| self.revert_key(author, &bucket, key, at, is_dry_run))
             .buffer_unordered(REVERTS_AT_ONCE)
             .try_collect()
@@ -358,7 +401,7 @@ impl Service {
         };
         for action in actions {
             match action {
-                Some(Action::Mark) => reverted.deleted += 1,
+                Some(EditKind::Mark) => reverted.deleted += 1,
                 Some(_) => reverted.restored += 1,
                 None => {}
             }
@@ -375,7 +418,7 @@ impl Service {
         key: &str,
         at: WallTime,
         is_dry_run: bool,
-    ) -> Result<Option<Action>, Error> {
+    ) -> Result<Option<EditKind>, Error> {
         let Some(action) = self.plan_revert(bucket, key, at)? else {
             return Ok(None);
         };
@@ -396,8 +439,8 @@ impl Service {
         id: ObjectVersionId,
     ) -> Result<(), Error> {
         let object = Resource::Object(self.buckets.owner, bucket, key);
-        for right in [Right::Read, Right::Write] {
-            self.authorize_private(author, right, object)?;
+        for action in [policy::Action::GetObjectVersion, policy::Action::PutObject] {
+            self.authorize_private(author, action, object)?;
         }
 
         let freshness = Freshness::latest();
@@ -412,7 +455,7 @@ impl Service {
         if !exists {
             return Err(Error::UnknownVersion);
         }
-        self.edit_with_defaults(author, &bucket, key, Action::Revert(id))
+        self.edit_with_defaults(author, &bucket, key, EditKind::Revert(id))
             .await
     }
 
@@ -422,7 +465,7 @@ impl Service {
         author: &Principal,
         bucket: &Bucket,
         key: &str,
-        action: Action,
+        action: EditKind,
     ) -> Result<(), Error> {
         let bypasses_governance = false;
         let options = WriteOptions::default();
@@ -449,7 +492,7 @@ impl Service {
         bucket: &Bucket,
         key: &str,
         at: WallTime,
-    ) -> Result<Option<Action>, Error> {
+    ) -> Result<Option<EditKind>, Error> {
         // A delete marker means that the key did not exist.
         let versions = self.buckets.versions_of(&bucket.name, key)?;
         let past = versions
@@ -461,11 +504,11 @@ impl Service {
         match (past, current) {
             (None, None) => Ok(None),
             // The key did not exist then, so add a delete marker.
-            (None, Some(_)) => Ok(Some(Action::Mark)),
+            (None, Some(_)) => Ok(Some(EditKind::Mark)),
             (Some(past), Some(current)) if self.have_same_content(bucket, past, current)? => {
                 Ok(None)
             }
-            (Some(past), _) => Ok(Some(Action::Revert(past.id))),
+            (Some(past), _) => Ok(Some(EditKind::Revert(past.id))),
         }
     }
 

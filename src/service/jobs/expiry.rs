@@ -18,7 +18,7 @@ use futures_util::future::join_all;
 use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Standing};
 use gossip_cdn_protocol::model::condition::Cause;
 use gossip_cdn_protocol::model::object::archive;
-use gossip_cdn_protocol::model::object::edit::{Action, Edit};
+use gossip_cdn_protocol::model::object::edit::{Edit, EditKind};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY};
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{BlobId, Record, Version, WallTime};
@@ -268,11 +268,11 @@ impl Sweep<'_> {
             let edit = Edit {
                 bucket: object.bucket.clone(),
                 key: object.key.clone(),
-                action: Action::Resolve(archived_id),
+                action: EditKind::Resolve(archived_id),
                 clearance: Clearance::default(),
             };
             let options = WriteOptions::default();
-            match buckets.submit(&Principal::Admin, edit, &options).await {
+            match buckets.submit(&Principal::ADMIN, edit, &options).await {
                 // The edit fails with `UnknownVersion` once no losing version is left.
                 Ok(_) | Err(Error::UnknownVersion) => {}
                 Err(error) => return Err(error),
@@ -320,7 +320,7 @@ impl Sweep<'_> {
         }
 
         let options = if_unchanged(winner.stamp);
-        self.record(blobs.delete(&Principal::Admin, blob, &options).await)?;
+        self.record(blobs.delete(&Principal::ADMIN, blob, &options).await)?;
         blobs.counts.expired.inc();
         Ok(vec![])
     }
@@ -401,7 +401,7 @@ impl Sweep<'_> {
         if matches!(standing, Standing::Current(_)) {
             let blob = buckets.id(bucket, &listed.key);
             let result = buckets
-                .delete(&Principal::Admin, bucket, blob, &options)
+                .delete(&Principal::ADMIN, bucket, blob, &options)
                 .await;
             self.record(result)?;
         } else {
@@ -419,10 +419,10 @@ impl Sweep<'_> {
             let edit = Edit {
                 bucket: bucket.to_owned(),
                 key: listed.key.clone(),
-                action: Action::Destroy(listed.id),
+                action: EditKind::Destroy(listed.id),
                 clearance,
             };
-            self.record(buckets.submit(&Principal::Admin, edit, &options).await)?;
+            self.record(buckets.submit(&Principal::ADMIN, edit, &options).await)?;
         }
         self.service.blobs.counts.expired.inc();
         Ok(None)

@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_blocks::SMALL_BLOCK;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, Block, Store as _};
 use gossip_cdn_runtime::peers::RemoteReader;
@@ -64,7 +64,8 @@ impl Service {
         resource: Resource<'_>,
         range_of: impl FnOnce(u64) -> Option<Range<u64>>,
     ) -> Result<(Exposure, Option<Prefetch>), Error> {
-        let mut verdict = pin!(self.authorize_fresh(principal, freshness, Right::Read, resource));
+        let mut verdict =
+            pin!(self.authorize_fresh(principal, freshness, Action::GetObject, resource));
         if let Ok(verdict) = tokio::time::timeout(DELAY, &mut verdict).await {
             return Ok((verdict?, None));
         }
@@ -72,7 +73,7 @@ impl Service {
         // read.
         let mut prefetch = None;
         if let Resource::Object(owner, bucket, key) = resource
-            && self.allows(principal, Right::Read, resource)
+            && self.allows(principal, Action::GetObject, resource)
         {
             prefetch =
                 Box::pin(self.prefetch(BlobId::of_key(owner, bucket, key), range_of)).await?;

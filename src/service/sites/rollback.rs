@@ -8,7 +8,7 @@ use futures_util::stream;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::Stamp;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::Object;
 use gossip_cdn_schema::site::{Index, MAX_INDEX, Release, Series, SiteHead};
 use gossip_cdn_server::write_queue::Ticket;
@@ -32,9 +32,9 @@ impl Service {
         site: &str,
         number: u64,
     ) -> Result<Release, Error> {
-        for right in [Right::Read, Right::Put] {
-            let releases = Resource::Object(self.buckets.owner, site, SERIES.prefix());
-            self.authorize_private(author, right, releases)?;
+        for action in [Action::GetObject, Action::PutObject] {
+            let releases = Resource::Listing(self.buckets.owner, site, SERIES.prefix());
+            self.authorize_private(author, action, releases)?;
         }
         for _ in 0..MAX_ATTEMPTS {
             if let Some(release) = self.try_roll_back(author, site, number).await? {

@@ -7,6 +7,7 @@
 //! 3. Its content has not been copied or moved to a private file since its upload, even if that
 //!    file is encrypted, or is in the trash by now.
 
+use gossip_cdn_protocol::model::grant::policy::Truth;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::trash::{TrashEntry, is_clients_file};
 use gossip_cdn_protocol::model::version::PayloadKind;
@@ -134,7 +135,7 @@ impl Service {
 /// has the settings `config`.
 pub(super) fn is_public(payload: &Payload, config: &BucketConfig) -> bool {
     match payload.object() {
-        Some(object) => config.is_public_if_current(object),
+        Some(object) => config.publishes(object) != Truth::No,
         None => payload.is_public_blob(),
     }
 }

@@ -8,7 +8,7 @@
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::trash::{TrashEntry, TrashHold, TrashId, TrashPath, write_time};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_schema::trash::{RestoredFile, TrashRestoreRequest, TrashRestoreResponse};
@@ -51,7 +51,7 @@ impl Service {
         uploader: Uploader,
         request: &TrashRestoreRequest,
     ) -> Result<TrashRestoreResponse, Error> {
-        self.authorize(author, Right::Admin, Resource::Node)?;
+        self.authorize(author, Action::Admin, Resource::Node)?;
         // The newest version changes with each replacement, so a second run would undo the first.
         if request.replace && request.since.is_none() && request.id.is_none() {
             return Err(invalid(

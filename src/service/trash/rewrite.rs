@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::{Acl, Object, ObjectError};
 use gossip_cdn_protocol::model::trash::{TrashEntry, TrashId, TrashPath};
 use gossip_cdn_protocol::model::version::PayloadKind;
@@ -86,8 +86,12 @@ impl TrashRestore<'_> {
         let service = self.service;
         let blob = service.guid_for(entry, &payload);
         let source = service.resource_of(entry.blob, payload_of(entry)?);
-        service.authorize_private(self.author, Right::Read, source)?;
-        service.authorize_private(self.author, Right::Put, service.resource_of(blob, &payload))?;
+        service.authorize_private(self.author, Action::GetObject, source)?;
+        service.authorize_private(
+            self.author,
+            Action::PutObject,
+            service.resource_of(blob, &payload),
+        )?;
         if payload.encrypted_fields().is_some() {
             // Report why it could not be decrypted.
             service.decrypt_entry(entry)?;

@@ -358,7 +358,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         match self
             .service
             .blobs
-            .delete(&Principal::Admin, blob, &options)
+            .delete(&Principal::ADMIN, blob, &options)
             .await
         {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => {

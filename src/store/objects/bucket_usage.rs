@@ -46,14 +46,16 @@ pub enum Destination {
     Object(BlobId),
     /// A multipart upload with all its parts.
     Upload(UploadId),
-    /// One part of a multipart upload.
-    Part(BlobId),
+    /// A record whose write adds no object: a part of an upload, or a version that is edited.
+    Record(BlobId),
 }
 
 /// Returns the bytes that a record counts towards a quota, apart from its content: the overhead,
-/// the media type, and the key and headers if it is an object.
+/// the media type, and the key, headers and tags if it is an object.
 pub fn record_cost(media_type: &str, object: Option<&Object>) -> u64 {
-    let of_object = object.map_or(0, |object| object.key.len() as u64 + object.headers_size());
+    let of_object = object.map_or(0, |object| {
+        object.key.len() as u64 + object.headers_size() + object.tags.size()
+    });
     RECORD_OVERHEAD + media_type.len() as u64 + of_object
 }
 
@@ -137,7 +139,7 @@ impl Store {
             let mut usages = Vec::new();
             for destination in destinations {
                 usages.push(match *destination {
-                    Destination::Object(blob) | Destination::Part(blob) => {
+                    Destination::Object(blob) | Destination::Record(blob) => {
                         self.record_usage(&view, blob)?
                     }
                     Destination::Upload(upload) => self.upload_usage(&view, owner, upload)?,

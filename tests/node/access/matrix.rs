@@ -100,6 +100,24 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /-/returned", "", AdminsAnd("")),
     ("DELETE /-/returned", "", AdminsAnd("")),
     ("POST /-/scrub", "", AdminsAnd("")),
+    ("GET /-/identities", "", AdminsAnd("")),
+    ("GET /-/explanation", "", AdminsAnd("")),
+    ("PUT /-/policies/{name}", "/-/policies/one", AdminsAnd("")),
+    (
+        "DELETE /-/policies/{name}",
+        "/-/policies/one",
+        AdminsAnd(""),
+    ),
+    ("DELETE /-/roles/{name}", "/-/roles/one", AdminsAnd("")),
+    (
+        "DELETE /-/providers/{name}",
+        "/-/providers/one",
+        AdminsAnd(""),
+    ),
+    // These have a provider's token in place of a key.
+    ("GET /-/credentials", "", Anybody),
+    ("GET /-/sign-in/{provider}", "/-/sign-in/one", Anybody),
+    ("GET /-/sign-in", "", Anybody),
     ("GET /-/keys", "", AdminsAnd("")),
     ("POST /-/keys", "", AdminsAnd("")),
     (

@@ -189,3 +189,17 @@ fn a_session_ends_when_an_origin_takes_the_name_at_which_it_began() {
     let node = node.caching("files.example.org", "http://127.0.0.1:9");
     assert!(!works(&node, &exposed) && works(&node, &other));
 }
+
+#[test]
+fn each_given_key_has_its_own_limit_of_sign_outs() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let [ann, bob] = ["ann", "bob"].map(|id| {
+        let secret = format!("the-secret-of-{id}");
+        node.issue_with(&serde_json::json!({"id": id, "secret": secret, "may": ["read"]}));
+        format!("{id}:{secret}")
+    });
+    let sign_out = |key| node.ask(&begin(&node, key), "DELETE", "/-/sessions").status;
+    assert!((0..1000).any(|_| sign_out(&ann) == 409));
+    assert_eq!(sign_out(&bob), 204);
+}

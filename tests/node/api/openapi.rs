@@ -22,6 +22,15 @@ const ROUTES: &[(&str, &str)] = &[
     ("get", "/-/buckets"),
     ("get", "/-/buckets/{bucket}"),
     ("get", "/-/keys"),
+    ("get", "/-/identities"),
+    ("get", "/-/explanation"),
+    ("put", "/-/policies/{name}"),
+    ("delete", "/-/policies/{name}"),
+    ("delete", "/-/roles/{name}"),
+    ("delete", "/-/providers/{name}"),
+    ("get", "/-/credentials"),
+    ("get", "/-/sign-in"),
+    ("get", "/-/sign-in/{provider}"),
     ("get", "/-/health"),
     ("get", "/-/health/files"),
     ("get", "/-/versions/{bucket}"),
@@ -201,6 +210,7 @@ fn everything_described_is_answered_by_its_route() {
         let filled = filled
             .replace("{bucket}", "assets")
             .replace("{key}", "css/app.css")
+            .replace("{provider}", "office")
             .replace("{token}", "x");
         node.put("/assets/css/app.css", b"x");
         assert!(

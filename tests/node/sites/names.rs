@@ -1,6 +1,7 @@
 //! Tests the host names of sites and previews.
 
-use gossip_cdn_cluster::{Node, ROOT, eventually, send_raw};
+use gossip_cdn_cluster::voice::Voice;
+use gossip_cdn_cluster::{Node, ROOT, eventually, send, send_raw};
 
 use super::folder::{Folder, NAME, admin, visit};
 use crate::commands::cli::{at, run_with};
@@ -357,4 +358,16 @@ fn a_host_with_a_bad_port_is_refused() {
             }
         }
     }
+}
+
+#[test]
+fn a_stranger_with_the_tls_key_of_a_node_is_a_visitor_like_any_other() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    Folder::with(&[("index.html", "live"), ("openapi.json", "the site's")])
+        .publish(&node, &[])
+        .expect(0);
+    let url = format!("{}/openapi.json", Voice::new([44; 32]).to(&node));
+    let answer = send("GET", &url, &[("host", NAME)], None);
+    assert_eq!(answer.text(), "the site's");
 }

@@ -6,7 +6,7 @@ use gossip_cdn_protocol::io::Written;
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::condition::{Change, Condition};
 use gossip_cdn_protocol::model::object::archive::Versioning;
-use gossip_cdn_protocol::model::object::edit::{Action, Edit};
+use gossip_cdn_protocol::model::object::edit::{Edit, EditKind};
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_sim::traps::three_voters;
 use gossip_cdn_sim::traps::tombstones::{FORGETFUL, outlast_the_floor};
@@ -86,7 +86,7 @@ fn a_node_does_not_wait_for_ever_for_an_archived_version_that_was_destroyed() {
     world.run_for(Duration::from_secs(1));
     let cut = world.split([2]);
     let mut destroy = STRONG[0].delete(0);
-    let action = Action::Destroy(ObjectVersionId::Stamp(destroyed.version.stamp));
+    let action = EditKind::Destroy(ObjectVersionId::Stamp(destroyed.version.stamp));
     destroy.write.change = Change::Edit(Box::new(Edit {
         bucket: STRONG[0].name.into(),
         key: "a".into(),

@@ -119,7 +119,7 @@ fn describe(upload: &Upload, base_url: &str, written: &Written) -> Result<BlobRe
     // Only a locked node (one that requires access keys) has private blobs.
     let is_private = service.settings.is_locked
         && payload.is_some_and(|payload| payload.object().is_none() && !payload.is_public_blob());
-    if !is_private {
+    if !is_private || !service.signs_links_for(&auth::principal(request)) {
         return Ok(blob);
     }
     // If the client chose the GUID, a link would let it read what others write to that blob later.

@@ -8,10 +8,10 @@ use crate::bucket::access::PublicAccessBlock;
 use crate::bucket::cors::{CorsRule, CorsRules};
 use crate::bucket::events::EventRule;
 use crate::bucket::lifecycle::{Lifecycle, Rule};
-use crate::bucket::policy::Policy;
 use crate::bucket::site::{SiteSettings, StoredSite};
 use crate::bucket::{BucketConfig, Incarnation};
 use crate::encryption::Confidential;
+use crate::grant::policy::Policy;
 use crate::ids::NodeId;
 use crate::item::ItemHasher;
 use crate::object::archive::{ArchiveLink, Versioning};
@@ -164,12 +164,7 @@ fn bucket() -> BucketSettings {
         is_listable: true,
         allows_public_uploads: true,
         ignores_acls: true,
-        policy: Some(Policy {
-            text: "{}".into(),
-            read: texts(),
-            list: texts(),
-            read_versions: texts(),
-        }),
+        policy: Some(Policy::default()),
         public_access_block: Some(PublicAccessBlock {
             block_acls: true,
             ignore_acls: true,

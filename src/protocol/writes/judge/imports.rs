@@ -14,7 +14,7 @@ use crate::model::bucket::BucketSettings;
 use crate::model::condition::Cause;
 use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::BlobId;
-use crate::model::object::edit::Action;
+use crate::model::object::edit::EditKind;
 use crate::model::object::import::{Imported, Insertion};
 use crate::model::object::version_id::ObjectVersionId;
 use crate::model::record::Record;
@@ -29,7 +29,7 @@ pub(super) fn imported_by(request: &WriteRequest) -> Option<Imported> {
     if !is_import(request) {
         return None;
     }
-    if let Some(Action::ImportMarker(marker)) = action_of(request) {
+    if let Some(EditKind::ImportMarker(marker)) = action_of(request) {
         return Some(*marker);
     }
     request.content.imported()
@@ -59,9 +59,11 @@ fn is_import(request: &WriteRequest) -> bool {
 /// Returns the id of the existing version that a request changes or destroys, if it names one.
 fn edited_by(request: &WriteRequest) -> Option<ObjectVersionId> {
     match request.edit.as_ref()?.action {
-        Action::Destroy(id) => Some(id),
-        Action::Annotate { version, .. } => version,
-        Action::Mark | Action::ImportMarker(_) | Action::Revert(_) | Action::Resolve(_) => None,
+        EditKind::Destroy(id) => Some(id),
+        EditKind::Annotate { version, .. } => version,
+        EditKind::Mark | EditKind::ImportMarker(_) | EditKind::Revert(_) | EditKind::Resolve(_) => {
+            None
+        }
     }
 }
 

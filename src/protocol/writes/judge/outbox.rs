@@ -15,7 +15,7 @@ use crate::model::bucket::BucketConfig;
 use crate::model::bucket::events::{BucketEvent, EventKind, MAX_EVENT_RULES};
 use crate::model::condition::Cause;
 use crate::model::ids::BlobId;
-use crate::model::object::edit::{Action, Annotation};
+use crate::model::object::edit::{Annotation, EditKind};
 use crate::model::object::version_id::ObjectVersionId;
 use crate::model::owner::OwnerId;
 use crate::model::owner::system::{EventBatch, SystemRecord};
@@ -162,7 +162,7 @@ fn subject_of<'a>(
     request: &WriteRequest,
     new_versions: &'a BTreeMap<BlobId, Version>,
 ) -> (Option<ObjectVersionId>, Option<&'a Payload>) {
-    if let Some(Action::Destroy(id)) = action_of(request) {
+    if let Some(EditKind::Destroy(id)) = action_of(request) {
         return (Some(*id), None);
     }
     // The subject is a new delete marker, the new version of the key, or an edited archived
@@ -196,21 +196,21 @@ fn kind_of(request: &WriteRequest, config: &BucketConfig) -> Option<EventKind> {
         });
     };
     match action {
-        Action::Mark | Action::ImportMarker(_) => Some(marker_added),
-        Action::Destroy(_) => Some(deleted),
-        Action::Revert(_) => Some(EventKind::Copy),
-        Action::Annotate {
+        EditKind::Mark | EditKind::ImportMarker(_) => Some(marker_added),
+        EditKind::Destroy(_) => Some(deleted),
+        EditKind::Revert(_) => Some(EventKind::Copy),
+        EditKind::Annotate {
             annotation: Annotation::Tags(tags),
             ..
         } if tags.0.is_empty() => Some(EventKind::TagsDeleted),
-        Action::Annotate {
+        EditKind::Annotate {
             annotation: Annotation::Tags(_),
             ..
         } => Some(EventKind::TagsPut),
-        Action::Annotate {
+        EditKind::Annotate {
             annotation: Annotation::Acl(_),
             ..
         } => Some(EventKind::Acl),
-        Action::Annotate { .. } | Action::Resolve(_) => None,
+        EditKind::Annotate { .. } | EditKind::Resolve(_) => None,
     }
 }

@@ -18,7 +18,7 @@ use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::BlobId;
 use crate::model::object::Object;
 use crate::model::object::archive::{ArchiveLink, DeleteMarker};
-use crate::model::object::edit::{Action, Edit};
+use crate::model::object::edit::{Edit, EditKind};
 use crate::model::object::import::Imported;
 use crate::model::object::lock::Clearance;
 use crate::model::object::version_id::ObjectVersionId;
@@ -84,28 +84,28 @@ impl<S: Store> Versions<'_, '_, S> {
     /// Makes the versions of an edit, which is a write that brings no bytes.
     fn edit(&mut self, edit: &Edit) -> Result<(), NoVersion> {
         match edit.action {
-            Action::Mark | Action::ImportMarker(_) | Action::Revert(_)
+            EditKind::Mark | EditKind::ImportMarker(_) | EditKind::Revert(_)
                 if self.config.versioning.is_none() =>
             {
                 Err(Rejection::NoSuchVersion.into())
             }
-            Action::Mark | Action::ImportMarker(_) => {
+            EditKind::Mark | EditKind::ImportMarker(_) => {
                 self.check_condition(&self.before)?;
                 self.add(None)
             }
-            Action::Revert(id) => {
+            EditKind::Revert(id) => {
                 self.check_condition(&self.before)?;
                 let (_, source) = self.find(Some(id))?;
                 let payload = source.content.payload().ok_or(Rejection::NoSuchVersion)?;
                 self.add(Some(payload.as_new_version()))
             }
-            Action::Destroy(id) => {
+            EditKind::Destroy(id) => {
                 let (blob, version) = self.find(Some(id))?;
                 self.check_condition(&Record::from(vec![version.clone()]))?;
                 self.destroy(blob, &version, edit.clearance)
             }
-            Action::Annotate { version: id, .. } => self.annotate(edit, id),
-            Action::Resolve(id) => {
+            EditKind::Annotate { version: id, .. } => self.annotate(edit, id),
+            EditKind::Resolve(id) => {
                 let blob = id.map_or(self.request.id.blob, |id| self.place.archived_guid(id));
                 // Both ways end in an error. A conflict fails this check, which makes the caller
                 // resolve it. Without a conflict, the request is rejected because there is nothing

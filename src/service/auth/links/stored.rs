@@ -14,7 +14,8 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::identity::Subject;
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::grant::stored_link::{LinkId, LinkSecret, StoredLink};
 use gossip_cdn_protocol::model::grant::{
     Creator, Invalid, MAX_NAME, MAX_SECRET, Secret, is_key_name,
@@ -23,7 +24,7 @@ use gossip_cdn_protocol::model::owner::system::SystemRecord;
 use gossip_cdn_schema::keys::path_of;
 
 use super::{LinkVisit, folder_length};
-use crate::auth::{Denial, LinkAccess, Principal, Resource, Shared};
+use crate::auth::{Denial, Identity, LinkAccess, Principal, Resource, Shared};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
 use crate::{Error, Service};
@@ -125,7 +126,13 @@ impl Service {
             Some(secret) => secret,
             None => LinkSecret(clock::random_bytes().map_err(Error::internal)?),
         };
+        let mut subject = None;
+        if let Some(creator) = principal.subject() {
+            let blob = secret.id().blob(self.buckets.owner);
+            subject = Some(self.encryption.keyring()?.encrypt(blob, creator)?);
+        }
         let link = StoredLink {
+            subject,
             digest: secret.digest(),
             seed,
             target: self.target_of(shared)?,
@@ -180,7 +187,7 @@ impl Service {
         self.barriers.pass().await?;
         match self.stored_link(id)? {
             Ok(link) if rights.may_manage(&link) => self.delete_link(id).await,
-            Ok(_) => Err(principal.refusal(Right::Admin).into()),
+            Ok(_) => Err(principal.refusal(Action::ManageAccess).into()),
             Err(Invalid::Revoked) => Ok(()),
             Err(_) => Err(Error::NotFound(
                 "no-link",
@@ -251,7 +258,7 @@ impl Service {
         if link.digest != secret.digest() {
             return Err(Denial::Link(Invalid::Unknown).into());
         }
-        self.check_stored_link(&link).await?;
+        let creator = self.check_stored_link(&link).await?;
 
         // The password comes first, because the next check reveals which GUIDs are in a folder.
         if let Some(hash) = &link.password {
@@ -265,12 +272,13 @@ impl Service {
         }
 
         let accepts_uploads = link.quota.is_some();
-        Ok(Principal::Link(Arc::new(LinkAccess {
+        let access = LinkAccess {
             shared,
-            creator: Some(link.creator),
+            creator: Some((link.creator, creator)),
             may_read: link.may_read,
             uploads: accepts_uploads.then_some(id),
-        })))
+        };
+        Ok(Identity::Link(Arc::new(access)).into())
     }
 
     /// Reads a link's record, after the barrier that a request for `resource` needs. Fails if the
@@ -294,16 +302,36 @@ impl Service {
         Ok(self.stored_link(id)?.map_err(Denial::Link)?)
     }
 
-    /// Fails if a link has expired, or if the key that created it is no longer valid.
-    pub(super) async fn check_stored_link(&self, link: &StoredLink) -> Result<(), Error> {
+    /// Returns the creator of a link. Fails if the link has expired, or if its creator's key or one
+    /// of their roles has ended.
+    pub(super) async fn check_stored_link(&self, link: &StoredLink) -> Result<Identity, Error> {
         self.driver
             .access()?
             .check_stored_link(link, self.now())
             .map_err(Denial::Link)?;
-        if let Creator::Issued(key) = link.creator {
-            self.check_key(key).await?.map_err(Denial::Link)?;
-        }
-        Ok(())
+        let creator = match self.subject_of(link)? {
+            Some(subject) => subject.map(Arc::new).map(Identity::Subject),
+            None => self.identity_of(link.creator).await?,
+        };
+        Ok(creator.map_err(Denial::Link)?)
+    }
+
+    /// Returns the name of the person who has created a link, if one has, and this node can read
+    /// it.
+    pub fn person_behind(&self, link: &StoredLink) -> Option<String> {
+        Some(self.subject_of(link).ok()??.ok()?.name)
+    }
+
+    /// Returns the person who has created a link, unless one of their roles has ended; `None` if a
+    /// key has created it.
+    fn subject_of(&self, link: &StoredLink) -> Result<Option<Result<Subject, Invalid>>, Error> {
+        let Some(encrypted) = &link.subject else {
+            return Ok(None);
+        };
+        let blob = link.id().blob(self.buckets.owner);
+        let subject = self.encryption.keyring()?.decrypt(blob, encrypted)?;
+        let has_roles = self.identities()?.roles_of(&subject).is_some();
+        Ok(Some(has_roles.then_some(subject).ok_or(Invalid::Revoked)))
     }
 
     /// Reads a link from the local store. The inner error says whether the link is unknown or
@@ -330,7 +358,7 @@ impl Service {
         };
         let blob = link.id().blob(self.buckets.owner);
         let write = options.write(Some(blob), Change::System(SystemRecord::Link(link).into()));
-        self.blobs.write(&Principal::Admin, write, None).await?;
+        self.blobs.write(&Principal::ADMIN, write, None).await?;
         Ok(())
     }
 
@@ -338,7 +366,7 @@ impl Service {
     async fn delete_link(&self, id: LinkId) -> Result<(), Error> {
         let blob = id.blob(self.buckets.owner);
         let options = WriteOptions::default();
-        match Box::pin(self.blobs.delete(&Principal::Admin, blob, &options)).await {
+        match Box::pin(self.blobs.delete(&Principal::ADMIN, blob, &options)).await {
             Ok(_) | Err(Error::Deleted(_) | Error::UnknownBlob) => Ok(()),
             Err(error) => Err(error),
         }
@@ -348,7 +376,7 @@ impl Service {
     fn link_rights(&self, principal: &Principal) -> Result<LinkRights, Error> {
         Ok(LinkRights {
             creator: self.creator(principal)?,
-            is_admin: self.allows(principal, Right::Admin, Resource::Node),
+            is_admin: self.allows(principal, Action::ManageAccess, Resource::Node),
         })
     }
 
@@ -362,7 +390,10 @@ impl Service {
         let access = self.driver.access()?;
         let now = self.now();
         let checked = links.into_iter().map(|link| {
-            let validity = access.check_stored_link(&link, now);
+            let mut validity = access.check_stored_link(&link, now);
+            if let Ok(Some(Err(why))) = self.subject_of(&link) {
+                validity = validity.and(Err(why));
+            }
             (link, validity)
         });
         Ok(checked.collect())
@@ -387,7 +418,7 @@ impl Service {
             .filter(|(link, _)| link.creator == creator)
             .count();
         let is_key_at_limit = links_of_key >= MAX_LINKS_OF_KEY
-            && !self.allows(principal, Right::Admin, Resource::Node);
+            && !self.allows(principal, Action::ManageAccess, Resource::Node);
         if valid_links().count() >= MAX_LINKS || is_key_at_limit {
             let why = format!(
                 "There can be {MAX_LINKS} links, and {MAX_LINKS_OF_KEY} of one key. Revoke some, \

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
-use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::grant::policy::{Action, Truth};
 use gossip_cdn_protocol::model::grant::stored_link::{LinkId, StoredLink};
 use gossip_cdn_protocol::model::object::{Object, THUMBNAIL_HEADERS};
 use gossip_cdn_schema::keys::base_name;
@@ -27,7 +27,7 @@ use gossip_cdn_store::record_cost;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::auth::{Denial, Principal, Resource, Shared};
+use crate::auth::{Denial, Identity, Principal, Resource, Shared};
 use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::{Bucket, RequiredBucket};
 use crate::media::TypeDetector;
@@ -118,6 +118,8 @@ impl Service {
             .incarnation
             .ok_or(Error::UnknownBucket)?;
         let may_read = author.link().is_some_and(|link| link.may_read);
+        // A suffix must not take a name out of what a policy denies.
+        self.blobs.authorize_upload(author, Some(&object))?;
         object.key = self.key_for_link_upload(&object.bucket, &object.key, may_read)?;
         object.validate().map_err(Error::Object)?;
 
@@ -183,7 +185,7 @@ impl Service {
         {
             return Ok(id);
         }
-        Err(author.refusal(Right::Create))
+        Err(author.refusal(Action::CreateObject))
     }
 
     /// Checks that the principal may create a link that accepts uploads into `shared`.
@@ -199,8 +201,14 @@ impl Service {
             ));
         };
 
+        // Each upload is checked again, so the folder may have holes.
         let folder = Resource::Object(self.buckets.owner, bucket, prefix);
-        self.authorize(principal, Right::Create, folder)?;
+        self.authorize_private(principal, Action::CreateObject, folder)?;
+        self.authorize_unless_denied(principal, Action::Share, folder)?;
+        if matches!(principal.identity, Identity::Subject(_)) {
+            // The link outlasts the session, so the role must allow that.
+            self.authorize_private(principal, Action::Share, folder)?;
+        }
         if limited_key(principal).is_some() {
             return Err(Error::Conflict(
                 "limited-key",
@@ -235,7 +243,7 @@ impl Service {
             .bucket(&object.bucket)?
             .ok_or(Error::UnknownBucket)?;
 
-        let would_be_published = bucket.config.is_public_key(&object.key)
+        let would_be_published = bucket.config.publishes(object) != Truth::No
             || bucket.config.site.is_some()
             || object.is_of_release();
         if would_be_published {

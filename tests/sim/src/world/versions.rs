@@ -25,7 +25,7 @@ use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::events::{BucketEvent, EventRule};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::archive::{self, Versioning};
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
+use gossip_cdn_protocol::model::object::edit::{Annotation, Edit, EditKind};
 use gossip_cdn_protocol::model::object::lock::{Clearance, DAY, LockMode, Retention};
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -69,7 +69,7 @@ struct Clients {
     is_in_parts: bool,
 }
 
-fn edit(key: usize, action: Action, clearance: Clearance) -> ClientRequest {
+fn edit(key: usize, action: EditKind, clearance: Clearance) -> ClientRequest {
     let edit = Edit {
         bucket: STRONG[0].name.to_owned(),
         key: KEYS[key].to_owned(),
@@ -173,7 +173,7 @@ impl World {
         self.recover(2);
         self.run_for(Duration::from_secs(5));
         self.write_and_wait(2, STRONG[0].put(0, 2));
-        let hold = Action::Annotate {
+        let hold = EditKind::Annotate {
             version: Some(id),
             annotation: Annotation::LegalHold(true),
         };
@@ -230,11 +230,11 @@ impl World {
         self.hold(2, Kind::Log);
         self.deafen(2);
         clients.waiting.extend(
-            self.write(0, edit(0, Action::Revert(id), Clearance::default()))
+            self.write(0, edit(0, EditKind::Revert(id), Clearance::default()))
                 .map(|call| (call, 0, blocks, false)),
         );
         self.watch_versions(&mut clients, SECOND);
-        self.write_and_wait(0, edit(0, Action::Destroy(id), Clearance::default()));
+        self.write_and_wait(0, edit(0, EditKind::Destroy(id), Clearance::default()));
         self.ask(
             0,
             Command::MakeVisible(BlobId::of_archived(
@@ -303,7 +303,7 @@ impl World {
                 0,
                 edit(
                     key,
-                    Action::Resolve(object.is_archived.then(|| object.version_id())),
+                    EditKind::Resolve(object.is_archived.then(|| object.version_id())),
                     Clearance::default(),
                 ),
             );
@@ -374,20 +374,20 @@ impl World {
                     .and_then(|(time, own)| time.reached(own))
                     .unwrap_or_default();
                 let action = match self.rng.random_range(0..5) {
-                    0 => Action::Annotate {
+                    0 => EditKind::Annotate {
                         version: Some(version.id),
                         annotation: Annotation::Retention(None),
                     },
-                    1 => Action::Annotate {
+                    1 => EditKind::Annotate {
                         version: Some(version.id),
                         annotation: Annotation::LegalHold(true),
                     },
-                    _ => Action::Destroy(version.id),
+                    _ => EditKind::Destroy(version.id),
                 };
-                version.is_doomed |= !version.is_locked && matches!(action, Action::Destroy(_));
+                version.is_doomed |= !version.is_locked && matches!(action, EditKind::Destroy(_));
                 let is_hold = matches!(
                     action,
-                    Action::Annotate {
+                    EditKind::Annotate {
                         annotation: Annotation::LegalHold(_),
                         ..
                     }
@@ -413,12 +413,16 @@ impl World {
             (4, Some(version)) if version.is_locked || !self.has_recovered() => {
                 self.coverage.restores += u64::from(version.blocks.len() > 1);
                 (
-                    edit(key, Action::Revert(version.id), Clearance::default()),
+                    edit(key, EditKind::Revert(version.id), Clearance::default()),
                     version.blocks.clone(),
                     false,
                 )
             }
-            (5, _) => (edit(key, Action::Mark, Clearance::default()), vec![], false),
+            (5, _) => (
+                edit(key, EditKind::Mark, Clearance::default()),
+                vec![],
+                false,
+            ),
             (6, _) => (STRONG[0].delete(key), vec![], false),
             (roll, _) => {
                 let put = STRONG[0].put(key, payload);

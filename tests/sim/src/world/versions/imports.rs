@@ -10,7 +10,7 @@ use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::condition::{Cause, Change};
 use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::object::archive::Versioning;
-use gossip_cdn_protocol::model::object::edit::{Action, Annotation, Edit};
+use gossip_cdn_protocol::model::object::edit::{Annotation, Edit, EditKind};
 use gossip_cdn_protocol::model::object::import::{ImportState, Imported, Insertion};
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -22,7 +22,7 @@ use crate::client::{Bucket, KEYS};
 use crate::traps::tombstones::FORGETFUL;
 use crate::{ClientRequest, STRONG, World};
 
-fn edit(bucket: &Bucket, key: usize, action: Action) -> ClientRequest {
+fn edit(bucket: &Bucket, key: usize, action: EditKind) -> ClientRequest {
     let edit = Edit {
         bucket: bucket.name.to_owned(),
         key: KEYS[key].to_owned(),
@@ -44,7 +44,7 @@ fn tag(bucket: &Bucket, key: usize, id: ObjectVersionId, by: &str) -> ClientRequ
     edit(
         bucket,
         key,
-        Action::Annotate {
+        EditKind::Annotate {
             version: Some(id),
             annotation,
         },
@@ -140,7 +140,7 @@ impl World {
                 import_first(self, 2);
             }
             let delete = if versioning.is_some() {
-                edit(bucket, 2, Action::Destroy(ids[0]))
+                edit(bucket, 2, EditKind::Destroy(ids[0]))
             } else {
                 bucket.delete(2)
             };

@@ -1,0 +1,221 @@
+//! The routes at which a token of an identity provider becomes a key: the container endpoint of AWS
+//! for workloads, and the console's sign-in for people (proposal 0088).
+//!
+//! A provider sends the browser back to the console, with a code. The console's script then asks
+//! for the session, so no secret is ever in a URL.
+
+use actix_web::http::{Uri, header};
+use actix_web::web::{Data, Path, Query};
+use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_schema::access::{CredentialsResponse, SessionResponse};
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::guard::{Guards, host_name};
+use gossip_cdn_server::request::{Action, note};
+use gossip_cdn_server::transport::Transport;
+use gossip_cdn_service::auth::{Denial, Exposure, SIGN_IN_SECONDS, TemporaryRequest};
+use gossip_cdn_service::{Error, Service};
+use serde::Deserialize;
+
+use super::allow;
+use super::may::Anybody;
+use crate::errors::HttpError;
+use crate::links::base_url_of;
+use crate::{NO_STORE, uncached_json};
+
+/// The cookie that ties a sign-in to its browser.
+const COOKIE: &str = "sign-in";
+/// The query of a sign-in that has been sent to the node's public URL.
+const MOVED: &str = "moved";
+
+/// The role that a workload asks for.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct CredentialsQuery {
+    /// The name of the role. By default, the key gets all roles that admit the token.
+    role: Option<String>,
+    /// For how many seconds the key lasts: an hour by default, and 12 hours at most.
+    seconds: Option<u64>,
+}
+
+/// What a provider has given the browser.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ReturnQuery {
+    /// The authorization code.
+    code: String,
+    /// The state with which the sign-in began.
+    state: String,
+    /// The provider's issuer (RFC 9207).
+    iss: Option<String>,
+}
+
+/// Issues a temporary key for the identity token in the `Authorization` header. This is the URL for
+/// `AWS_CONTAINER_CREDENTIALS_FULL_URI`.
+#[utoipa::path(
+    tag = "access",
+    params(CredentialsQuery),
+    responses(
+        (status = 200, description = "The key", body = CredentialsResponse),
+        (
+            status = "4XX",
+            description = "The token is not valid, or no role admits it",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
+#[get("/-/credentials")]
+pub(crate) async fn container_credentials(
+    _may: Anybody,
+    request: HttpRequest,
+    query: Query<CredentialsQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    allow(&request, Exposure::Private);
+    let token = request.headers().get(header::AUTHORIZATION);
+    let token = token.and_then(|value| value.to_str().ok());
+    let terms = TemporaryRequest {
+        seconds: query.seconds,
+        policy: None,
+    };
+    let plain_from = Transport::of(&request).plain_from;
+    let role = query.role.as_deref();
+    let (key, subject) = service
+        .assume_role(token.unwrap_or_default(), role, terms, plain_from)
+        .await?;
+    audit_issue(&request, &key.id, &subject.name);
+    Ok(uncached_json(CredentialsResponse {
+        access_key_id: key.id,
+        secret_access_key: key.secret.reveal().to_owned(),
+        token: key.token,
+        expiration: rfc3339(key.until).replace(".000Z", "Z"),
+    }))
+}
+
+/// Begins a sign-in, and sends the browser to the provider.
+#[utoipa::path(
+    tag = "access",
+    params(("provider" = String, Path, description = "The name of the provider")),
+    responses((status = 303, description = "The provider's page for signing in")),
+)]
+#[get("/-/sign-in/{provider}")]
+pub(crate) async fn begin_sign_in(
+    _may: Anybody,
+    request: HttpRequest,
+    provider: Path<String>,
+    service: Data<Service>,
+    guards: Data<Guards>,
+) -> Result<HttpResponse, HttpError> {
+    check_place(&request, &service, &guards)?;
+    let console = format!("{}/", base_url_of(&request, &service.settings));
+    if must_move(&request, &console) {
+        let there = format!(
+            "{}{}?{MOVED}",
+            console.trim_end_matches('/'),
+            request.path()
+        );
+        return Ok(HttpResponse::SeeOther()
+            .insert_header((header::LOCATION, there))
+            .insert_header(NO_STORE)
+            .finish());
+    }
+    let start = service.begin_sign_in(&provider, &console).await?;
+    let secure = if console.starts_with("https") {
+        "; Secure"
+    } else {
+        ""
+    };
+    let cookie = format!(
+        "{COOKIE}={}; Path=/-/sign-in; Max-Age={SIGN_IN_SECONDS}; HttpOnly; SameSite=Lax{secure}",
+        start.cookie
+    );
+    Ok(HttpResponse::SeeOther()
+        .insert_header((header::LOCATION, start.url))
+        .insert_header((header::SET_COOKIE, cookie))
+        .insert_header(NO_STORE)
+        .finish())
+}
+
+/// Returns whether the browser must first go to the host of `console`, where it will need its
+/// cookie. It is sent there only once, because a proxy may replace the host of each request.
+fn must_move(request: &HttpRequest, console: &str) -> bool {
+    let console = console.parse::<Uri>().unwrap_or_default();
+    let is_there = host_name(request.head())
+        .zip(console.host())
+        .is_some_and(|(here, there)| here.eq_ignore_ascii_case(there));
+    !is_there && request.query_string() != MOVED
+}
+
+/// Finishes the sign-in that this browser has begun, and returns the key of its session.
+#[utoipa::path(
+    tag = "access",
+    params(ReturnQuery),
+    responses(
+        (status = 200, description = "The key of the session", body = SessionResponse),
+        (
+            status = 403,
+            description = "Another browser has begun it, or no role admits the person",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
+#[get("/-/sign-in")]
+pub(crate) async fn finish_sign_in(
+    _may: Anybody,
+    request: HttpRequest,
+    query: Query<ReturnQuery>,
+    service: Data<Service>,
+    guards: Data<Guards>,
+) -> Result<HttpResponse, HttpError> {
+    check_place(&request, &service, &guards)?;
+    let cookie = sent_cookie(&request).unwrap_or_default();
+    let (key, person) = service
+        .finish_sign_in(cookie, &query.state, &query.code, query.iss.as_deref())
+        .await?;
+    audit_issue(&request, &key.id, &person);
+    let removal = format!("{COOKIE}=; Path=/-/sign-in; Max-Age=0");
+    Ok(HttpResponse::Ok()
+        .insert_header((header::SET_COOKIE, removal))
+        .insert_header(NO_STORE)
+        .json(SessionResponse {
+            id: format!("{}/{}", key.id, key.token),
+            secret: key.secret.reveal().to_owned(),
+            until: rfc3339(key.until),
+        }))
+}
+
+/// Checks that a session may be handed to this browser: under one of the node's own names, which no
+/// site can take later, and not in plain form across the internet.
+fn check_place(request: &HttpRequest, service: &Service, guards: &Guards) -> Result<(), Error> {
+    allow(request, Exposure::Private);
+    if let Some(name) = guards.hosts.unreserved_name(request.head()) {
+        let why = format!(
+            "People can sign in only under the API's own host names. An admin can add {name:.253} \
+             with `gossip-cdn host add`."
+        );
+        return Err(Error::Forbidden("host", why));
+    }
+    if !service.accepts_secrets_from(Transport::of(request).plain_from) {
+        return Err(Denial::Plain.into());
+    }
+    Ok(())
+}
+
+/// Returns the value of the cookie. Returns `None` if there are two, because a site under a sibling
+/// name may have planted one.
+fn sent_cookie(request: &HttpRequest) -> Option<&str> {
+    let headers = request.headers().get_all(header::COOKIE);
+    let mut values = headers
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|cookies| cookies.split(';'))
+        .filter_map(|cookie| cookie.trim().strip_prefix(COOKIE)?.strip_prefix('='));
+    values.next().filter(|_| values.next().is_none())
+}
+
+/// Notes for the audit log who has got a key. The query stays out of it.
+fn audit_issue(request: &HttpRequest, key_id: &str, subject: &str) {
+    note(request, |details| {
+        details.action = Some(Action::Admin);
+        details.subject = Some(format!("{key_id} for {}", subject.escape_debug()));
+    });
+}

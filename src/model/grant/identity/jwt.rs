@@ -1,0 +1,220 @@
+//! Verifies the JSON Web Tokens of an identity provider (RFC 7519), with its JSON Web Keys (RFC
+//! 7517), as RFC 8725 advises.
+//!
+//! 1. Only RS256, ES256 and EdDSA are accepted, each with a key of its own type. So a token can be
+//!    neither unsigned, nor signed with a public key as the secret.
+//! 2. No header can bring a key, or name a place from which to fetch one.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::signature::{
+    ECDSA_P256_SHA256_FIXED, ED25519, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents,
+    UnparsedPublicKey,
+};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use crate::grant::policy::{Claim, Claims, each};
+use crate::time::WallTime;
+
+/// The longest token, in bytes, as at AWS.
+pub const MAX_JWT: usize = 20_000;
+/// By how many seconds the clock of a provider may be ahead.
+const LEEWAY_SECONDS: f64 = 60.0;
+
+/// A token whose signature has not been verified.
+pub struct Jwt<'a> {
+    /// The header and the payload, as they were signed.
+    signed: &'a str,
+    signature: Vec<u8>,
+    header: Header,
+    payload: Map<String, Value>,
+}
+
+#[derive(Deserialize)]
+struct Header {
+    alg: String,
+    kid: Option<String>,
+    /// Extensions that a reader must understand.
+    crit: Option<Value>,
+}
+
+/// The public keys of a provider.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct KeySet {
+    keys: Vec<Jwk>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct Jwk {
+    kid: Option<String>,
+    #[serde(rename = "use")]
+    purpose: Option<String>,
+    kty: String,
+    crv: String,
+    n: String,
+    e: String,
+    x: String,
+    y: String,
+}
+
+/// Why a token is refused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum JwtError {
+    /// It is no JSON Web Token, or it lacks `sub` or `exp`.
+    #[error("is not a JSON Web Token with a subject and an expiry time")]
+    Malformed,
+    /// It is unsigned, or has another algorithm.
+    #[error("is not signed with RS256, ES256 or EdDSA")]
+    Algorithm,
+    /// No key of the provider has signed it.
+    #[error("was not signed by its provider")]
+    Signature,
+    /// It names another issuer or another audience.
+    #[error("has another issuer or audience than the provider's settings")]
+    Audience,
+    /// Its time is over.
+    #[error("has expired")]
+    Expired,
+    /// Its time has not begun.
+    #[error("is not valid yet")]
+    Early,
+}
+
+impl<'a> Jwt<'a> {
+    /// Parses the compact form.
+    pub fn parse(text: &'a str) -> Result<Self, JwtError> {
+        let jwt = Self::decode(text).ok_or(JwtError::Malformed)?;
+        let is_supported = ["RS256", "ES256", "EdDSA", "Ed25519"].contains(&&*jwt.header.alg);
+        if !is_supported || jwt.header.crit.is_some() {
+            return Err(JwtError::Algorithm);
+        }
+        Ok(jwt)
+    }
+
+    fn decode(text: &'a str) -> Option<Self> {
+        let (signed, signature) = text.rsplit_once('.').filter(|_| text.len() <= MAX_JWT)?;
+        let (header, payload) = signed.split_once('.')?;
+        Some(Self {
+            signed,
+            signature: decode(signature)?,
+            header: serde_json::from_slice(&decode(header)?).ok()?,
+            payload: serde_json::from_slice(&decode(payload)?).ok()?,
+        })
+    }
+
+    /// Returns whether the token claims to come from `issuer`, and to be meant for `audience`.
+    pub fn is_addressed(&self, issuer: &str, audience: &str) -> bool {
+        let audiences = self.payload.get("aud").map_or(&[][..], each);
+        self.payload.get("iss").is_some_and(|own| own == issuer)
+            && audiences.iter().any(|own| own == audience)
+    }
+
+    /// Verifies the token, and returns its payload.
+    pub fn verify(
+        &self,
+        keys: &KeySet,
+        issuer: &str,
+        audience: &str,
+        now: WallTime,
+    ) -> Result<&Map<String, Value>, JwtError> {
+        let mut candidates = keys.keys.iter().filter(|key| self.may_name(key));
+        if !candidates.any(|key| self.is_signed_by(key) == Some(true)) {
+            return Err(JwtError::Signature);
+        }
+        if !self.is_addressed(issuer, audience) {
+            return Err(JwtError::Audience);
+        }
+
+        let subject = self.payload.get("sub").and_then(Value::as_str);
+        let expiry = self.payload.get("exp").and_then(Value::as_f64);
+        let start = self.payload.get("nbf").map_or(Some(0.0), Value::as_f64);
+        let (Some(1..), Some(expiry), Some(start)) = (subject.map(str::len), expiry, start) else {
+            return Err(JwtError::Malformed);
+        };
+        let now = now.0 as f64 / 1000.0;
+        if now >= expiry {
+            return Err(JwtError::Expired);
+        }
+        if now + LEEWAY_SECONDS < start {
+            return Err(JwtError::Early);
+        }
+        Ok(&self.payload)
+    }
+
+    fn may_name(&self, key: &Jwk) -> bool {
+        let is_for_signatures = key.purpose.as_ref().is_none_or(|purpose| purpose == "sig");
+        is_for_signatures && (self.header.kid.is_none() || self.header.kid == key.kid)
+    }
+
+    /// Returns whether `key` has signed the token; `None` if it does not fit the algorithm.
+    fn is_signed_by(&self, key: &Jwk) -> Option<bool> {
+        let message = self.signed.as_bytes();
+        let result = match (&*self.header.alg, &*key.kty, &*key.crv) {
+            ("RS256", "RSA", _) => {
+                let n = decode(&key.n)?;
+                let e = decode(&key.e)?;
+                // RFC 7518 warns of libraries that put a zero before the modulus.
+                let n = n.strip_prefix(&[0]).unwrap_or(&n);
+                let public = RsaPublicKeyComponents { n, e: &e };
+                public.verify(&RSA_PKCS1_2048_8192_SHA256, message, &self.signature)
+            }
+            ("ES256", "EC", "P-256") => {
+                // The first byte marks an uncompressed point (SEC 1).
+                let point = [vec![4], decode(&key.x)?, decode(&key.y)?].concat();
+                let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point);
+                public.verify(message, &self.signature)
+            }
+            ("EdDSA" | "Ed25519", "OKP", "Ed25519") => {
+                UnparsedPublicKey::new(&ED25519, decode(&key.x)?).verify(message, &self.signature)
+            }
+            _ => return None,
+        };
+        Some(result.is_ok())
+    }
+}
+
+impl KeySet {
+    /// Parses a JSON Web Key Set. Returns `None` if it is malformed or empty.
+    pub fn parse(json: &[u8]) -> Option<Self> {
+        let set: Self = serde_json::from_slice(json).ok()?;
+        (!set.keys.is_empty()).then_some(set)
+    }
+}
+
+/// Returns the claims in the payload of a token, or in a response of UserInfo.
+///
+/// A claim in an object is named by its path, such as `realm_access.roles`. An address that the
+/// provider has not verified is left out, because its owner may be somebody else.
+pub fn claims_of(payload: &Map<String, Value>) -> Claims {
+    let mut claims = Claims::new();
+    add_claims(&mut claims, "", payload);
+    let is_verified = claims.get("email_verified").and_then(Claim::text) == Some("true");
+    if !is_verified {
+        claims.remove("email");
+    }
+    claims
+}
+
+fn add_claims(claims: &mut Claims, prefix: &str, object: &Map<String, Value>) {
+    let text_of = |value: &Value| match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    };
+    for (name, value) in object {
+        let name = format!("{prefix}{name}");
+        if let Value::Object(inner) = value {
+            add_claims(claims, &format!("{name}."), inner);
+        } else if let Value::Array(list) = value {
+            claims.insert(name, Claim::List(list.iter().filter_map(text_of).collect()));
+        } else if let Some(text) = text_of(value) {
+            claims.insert(name, Claim::Text(text));
+        }
+    }
+}
+
+fn decode(text: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
+}

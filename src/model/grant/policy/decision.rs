@@ -1,0 +1,356 @@
+//! The evaluator: decides whether a requester may do an action.
+//!
+//! 1. Any `Deny` wins. Only the root and admin keys are exempt from that of a bucket.
+//! 2. Otherwise one of these must allow the request: the requester's own policies, the policy of
+//!    the bucket, a public prefix, or a public ACL.
+//! 3. Each limit of the requester, such as a session policy, must allow it too.
+//! 4. A private ACL cancels what is allowed to everybody. The public access block suspends it. So
+//!    neither ever lifts a `Deny`.
+//! 5. A client without a key can at most read, list, upload and delete. It never writes to a site.
+//! 6. A request is refused if its patterns take too long to match.
+
+use std::fmt;
+
+use super::{Action, ActionKind, Circumstances, Claim, Claims, Effect, Party, Policy};
+use super::{Matching, Statement, Truth};
+use crate::bucket::BucketConfig;
+use crate::bucket::site::RELEASE_PREFIX;
+use crate::object::Acl;
+
+/// What a request acts on.
+#[derive(Debug, Clone, Copy)]
+pub enum Target<'a> {
+    /// The node as a whole.
+    Node,
+    /// A bucket.
+    Bucket(&'a str),
+    /// The list of a bucket's keys under a prefix. Without one, the question is about any prefix.
+    Listing(&'a str, Option<&'a str>),
+    /// An object, by its bucket and key.
+    Object(&'a str, &'a str),
+    /// The objects of a bucket under a prefix.
+    Folder(&'a str, &'a str),
+}
+
+/// A question to the evaluator.
+#[derive(Debug, Clone, Copy)]
+pub struct Query<'a> {
+    /// What the request does.
+    pub action: Action,
+    /// What it acts on.
+    pub target: Target<'a>,
+    /// The settings of the target's bucket; the defaults if there is none.
+    pub bucket: &'a BucketConfig,
+    /// The ACL of the object.
+    pub acl: Option<Acl>,
+    /// `None` if the question is about any request.
+    pub circumstances: Option<&'a Circumstances>,
+}
+
+/// Who sends a request, and the policies that they bring. The default is a client without a key.
+#[derive(Debug, Clone, Default)]
+pub struct Requester<'a> {
+    /// `aws:username`: the id of a key, or `PROVIDER:SUBJECT`. `None` without a key.
+    pub name: Option<String>,
+    /// The names of its roles.
+    pub roles: Vec<&'a str>,
+    /// What its identity provider says about it.
+    pub claims: Option<&'a Claims>,
+    /// Whether everything is allowed to it, so that only a `Deny` or a limit can refuse.
+    pub has_all_rights: bool,
+    /// Whether no bucket can deny it anything.
+    pub is_exempt: bool,
+    /// The policies that give it rights, each with its name. A short form has the empty name.
+    pub policies: Vec<(&'a str, &'a Policy)>,
+    /// The policies that must allow a request too, each with its name.
+    pub limits: Vec<(&'a str, &'a Policy)>,
+    /// The roles that it could have asked for as well. Only a `Deny` on them counts.
+    pub other_roles: Vec<&'a str>,
+    /// The policies of those roles, each with its name.
+    pub other_policies: Vec<(&'a str, &'a Policy)>,
+}
+
+/// The answer of the evaluator.
+#[derive(Debug, Clone, Copy)]
+pub struct Decision<'a> {
+    /// Whether the request is allowed. Only [`Truth::Yes`] grants it.
+    pub allowed: Truth,
+    /// Whether a `Deny` applies.
+    pub denied: Truth,
+    /// What has decided.
+    pub reason: Reason<'a>,
+}
+
+/// What has decided a request. Its text is a phrase for people.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reason<'a> {
+    /// No statement applies.
+    Default,
+    /// The requester has all rights.
+    AllRights,
+    /// The label of a statement, and the name of its policy.
+    Statement(&'a str, &'a str),
+    /// The label of a statement in the policy of the bucket.
+    BucketPolicy(&'a str),
+    /// A public prefix, or a public ACL.
+    Public,
+    /// The name of a limit that does not allow the request.
+    Limit(&'a str),
+    /// The patterns took too long to match.
+    TooCostly,
+}
+
+/// The strongest of the grounds that were considered, with its reason.
+#[derive(Clone, Copy)]
+struct Ground<'a>(Truth, Reason<'a>);
+
+/// A query, with the text that the patterns of resources must match.
+struct Evaluation<'a, 'q> {
+    query: &'q Query<'a>,
+    requester: &'q Requester<'a>,
+    matching: Matching<'q>,
+    path: String,
+}
+
+impl<'a> Target<'a> {
+    /// Returns the target of `action` on all that `bucket` has under `prefix`. Without a prefix,
+    /// [`Truth::Maybe`] then means that the action is allowed somewhere in the bucket.
+    pub fn within(action: Action, bucket: &'a str, prefix: Option<&'a str>) -> Self {
+        match action.kind() {
+            ActionKind::Object => Self::Folder(bucket, prefix.unwrap_or_default()),
+            ActionKind::Listing => Self::Listing(bucket, prefix),
+            ActionKind::Bucket => Self::Bucket(bucket),
+            ActionKind::Node => Self::Node,
+        }
+    }
+}
+
+impl Requester<'_> {
+    pub(super) fn claim(&self, name: &str) -> Option<&Claim> {
+        self.claims?.get(name)
+    }
+
+    /// Returns whether a statement with that `effect` means this requester by `party`, and not as
+    /// everybody.
+    fn is(&self, party: &Party, effect: Effect) -> bool {
+        match party {
+            Party::Everybody => false,
+            // The id of a key has no colon, so it differs from the names of all people.
+            Party::User(id) => self.name.as_ref() == Some(id),
+            Party::Role(role) => {
+                let role = role.as_str();
+                self.roles.contains(&role)
+                    || (effect == Effect::Deny && self.other_roles.contains(&role))
+            }
+        }
+    }
+}
+
+impl<'a> Ground<'a> {
+    const NONE: Self = Self(Truth::No, Reason::Default);
+
+    fn add(&mut self, truth: Truth, reason: Reason<'a>) {
+        if truth > self.0 {
+            *self = Self(truth, reason);
+        }
+    }
+}
+
+/// Decides whether `requester` may do what `query` describes.
+pub fn decide<'a>(query: &Query<'a>, requester: &Requester<'a>) -> Decision<'a> {
+    let path = match query.target {
+        Target::Node => String::new(),
+        Target::Bucket(bucket) | Target::Listing(bucket, _) => bucket.to_owned(),
+        Target::Object(bucket, key) | Target::Folder(bucket, key) => [bucket, "/", key].concat(),
+    };
+    let evaluation = Evaluation {
+        query,
+        requester,
+        matching: Matching::new(requester),
+        path,
+    };
+
+    let Ground(denied, why_denied) = evaluation.denial();
+    let Ground(mut allowed, mut reason) = evaluation.grant();
+    for limit in &requester.limits {
+        let Ground(is_within, _) = evaluation.of_policies(&[*limit], Effect::Allow);
+        if is_within < allowed {
+            allowed = is_within;
+            reason = Reason::Limit(limit.0);
+        }
+    }
+    if evaluation.matching.is_exhausted() {
+        return Decision {
+            allowed: Truth::No,
+            denied: Truth::Yes,
+            reason: Reason::TooCostly,
+        };
+    }
+    if denied == Truth::Yes || !denied < allowed {
+        allowed = !denied;
+        reason = why_denied;
+    }
+    Decision {
+        allowed,
+        denied,
+        reason,
+    }
+}
+
+impl<'a> Evaluation<'a, '_> {
+    /// Returns whether any `Deny` applies.
+    fn denial(&self) -> Ground<'a> {
+        let requester = self.requester;
+        let mut ground = self.of_policies(&requester.policies, Effect::Deny);
+        for policies in [&requester.limits, &requester.other_policies] {
+            let Ground(truth, reason) = self.of_policies(policies, Effect::Deny);
+            ground.add(truth, reason);
+        }
+        if !requester.is_exempt {
+            let Ground(truth, reason) = self.of_bucket(Effect::Deny, true);
+            ground.add(truth, reason);
+        }
+        ground
+    }
+
+    /// Returns whether anything allows the request.
+    fn grant(&self) -> Ground<'a> {
+        let Query {
+            action,
+            bucket,
+            acl,
+            ..
+        } = *self.query;
+        if self.requester.has_all_rights {
+            return Ground(Truth::Yes, Reason::AllRights);
+        }
+        if self.requester.name.is_none() && !self.is_for_strangers() {
+            return Ground::NONE;
+        }
+
+        let mut ground = self.of_policies(&self.requester.policies, Effect::Allow);
+        let block = bucket.access_block();
+        let is_private = acl == Some(Acl::Private);
+        let Ground(truth, reason) =
+            self.of_bucket(Effect::Allow, !is_private && !block.ignore_policy);
+        ground.add(truth, reason);
+        // S3's `IgnorePublicAcls` suspends the public prefixes too.
+        if action.is_reading() && !is_private && !block.ignore_acls {
+            ground.add(self.is_published(), Reason::Public);
+        }
+        ground
+    }
+
+    /// Returns whether the request is one that a client without a key can be allowed.
+    fn is_for_strangers(&self) -> bool {
+        let Query { action, bucket, .. } = *self.query;
+        // A site that the bucket gets later would serve the releases that it finds.
+        let is_release =
+            matches!(self.query.target, Target::Object(_, key) if key.starts_with(RELEASE_PREFIX));
+        let is_for_site = bucket.site.is_some() || is_release;
+        action.is_for_strangers() && (action.is_reading() || !is_for_site)
+    }
+
+    /// Returns whether a public prefix or a public ACL allows a read.
+    fn is_published(&self) -> Truth {
+        let bucket = self.query.bucket;
+        let covers = |prefix: &str| {
+            if bucket.has_public_prefix(prefix) {
+                return Truth::Yes;
+            }
+            let has_part = bucket.public.iter().any(|it| it.starts_with(prefix));
+            Truth::from(has_part).min(Truth::Maybe)
+        };
+        match (self.query.action, self.query.target) {
+            (Action::GetObjectVersion | Action::ListBucketVersions, _) => Truth::No,
+            (_, Target::Object(_, key)) => {
+                (self.query.acl == Some(Acl::PublicRead) || bucket.has_public_prefix(key)).into()
+            }
+            (_, Target::Folder(_, prefix)) => covers(prefix),
+            (_, Target::Listing(_, Some(prefix))) => {
+                (bucket.is_listable && bucket.has_public_prefix(prefix)).into()
+            }
+            (_, Target::Listing(_, None)) => covers("").min(bucket.is_listable.into()),
+            (_, Target::Node | Target::Bucket(_)) => Truth::No,
+        }
+    }
+
+    /// Returns whether a statement with that `effect` in one of `policies` applies.
+    fn of_policies(&self, policies: &[(&'a str, &'a Policy)], effect: Effect) -> Ground<'a> {
+        let mut ground = Ground::NONE;
+        for &(name, policy) in policies {
+            for statement in self.relevant(policy, effect) {
+                let reason = Reason::Statement(&statement.label, name);
+                ground.add(self.applies(statement), reason);
+            }
+        }
+        ground
+    }
+
+    /// Returns whether a statement with that `effect` in the bucket's policy applies. One for
+    /// everybody counts only `with_everybody`.
+    fn of_bucket(&self, effect: Effect, with_everybody: bool) -> Ground<'a> {
+        let mut ground = Ground::NONE;
+        let Some(policy) = &self.query.bucket.policy else {
+            return ground;
+        };
+        for statement in self.relevant(policy, effect) {
+            let is_meant = |party: &Party| {
+                self.requester.is(party, effect) || (with_everybody && *party == Party::Everybody)
+            };
+            if statement.parties.iter().any(is_meant) {
+                let reason = Reason::BucketPolicy(&statement.label);
+                ground.add(self.applies(statement), reason);
+            }
+        }
+        ground
+    }
+
+    /// Returns the statements of `policy` that have that `effect` on the action.
+    fn relevant(&self, policy: &'a Policy, effect: Effect) -> impl Iterator<Item = &'a Statement> {
+        let action = self.query.action;
+        let statements = policy.statements().iter();
+        statements.filter(move |it| it.effect == effect && it.actions.contains(action))
+    }
+
+    /// Returns whether the resources and the conditions of a statement fit the request.
+    fn applies(&self, statement: &Statement) -> Truth {
+        let patterns = statement.resources.iter();
+        let is_named = match self.query.target {
+            Target::Node => Truth::from(statement.covers_node != statement.excludes_resources),
+            Target::Folder(..) => {
+                Truth::any(patterns.map(|it| it.covers(&self.path, &self.matching)))
+            }
+            Target::Bucket(_) | Target::Listing(..) | Target::Object(..) => {
+                Truth::any(patterns.map(|it| it.matches(&self.path, &self.matching)))
+            }
+        };
+        let mut applies = if statement.excludes_resources {
+            !is_named
+        } else {
+            is_named
+        };
+        for condition in &statement.conditions {
+            if applies == Truth::No {
+                break;
+            }
+            applies = applies.min(condition.holds(statement.effect, self.query, &self.matching));
+        }
+        applies
+    }
+}
+
+impl fmt::Display for Reason<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Default => f.write_str("no statement allows it"),
+            Self::AllRights => f.write_str("the key has all rights"),
+            Self::Statement(label, "") => f.write_str(label),
+            Self::Statement(label, policy) => write!(f, "{label} of the policy {policy}"),
+            Self::BucketPolicy(label) => write!(f, "{label} of the bucket's policy"),
+            Self::Public => f.write_str("it is public"),
+            Self::Limit(policy) => write!(f, "the limit {policy} does not allow it"),
+            Self::TooCostly => f.write_str("the patterns of the policies take too long to match"),
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Describes rights for people: which statement decides a request, and where a key may work.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use gossip_cdn_protocol::model::grant::identity::Subject;
+use gossip_cdn_protocol::model::grant::policy::{
+    Action, ActionKind, Claim, Query, Requester, Target, Truth, decide,
+};
+use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_schema::access::{ExplanationResponse, Verdict};
+
+use super::authorizer::target_of;
+use super::{Identity, Principal, Resource};
+use crate::buckets::BucketConfig;
+use crate::{Error, Service};
+
+/// The actions by which the console recognizes the rights in a place.
+const TYPICAL: [Action; 7] = [
+    Action::GetObject,
+    Action::ListBucket,
+    Action::CreateObject,
+    Action::PutObject,
+    Action::PutObjectTagging,
+    Action::DeleteObject,
+    Action::Admin,
+];
+/// The actions by which the console recognizes the rights on the whole node.
+const TYPICAL_OF_NODE: [Action; 4] = [
+    Action::ReadNode,
+    Action::CreateBlob,
+    Action::DeleteBlob,
+    Action::Admin,
+];
+
+impl Service {
+    /// Says whether `who` may do `action` on `path`, and which statement decides that.
+    ///
+    /// `who` is the id of a key, `role/NAME`, or `*` for a client without a key. `path` is
+    /// `BUCKET/KEY` or `BUCKET`, and empty for the whole node.
+    pub async fn explain(
+        &self,
+        who: &str,
+        action: Action,
+        path: &str,
+    ) -> Result<ExplanationResponse, Error> {
+        let principal = self.principal_named(who).await?;
+        let owner = self.buckets.owner;
+        let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+        let resource = match action.kind() {
+            ActionKind::Node => Resource::Node,
+            ActionKind::Bucket if path.is_empty() => Resource::Node,
+            ActionKind::Bucket => Resource::Bucket(bucket),
+            ActionKind::Listing => Resource::Listing(owner, bucket, key),
+            ActionKind::Object if key.is_empty() => Resource::Listing(owner, bucket, key),
+            ActionKind::Object => Resource::Object(owner, bucket, key),
+        };
+
+        let authorizer = &self.blobs.authorizer;
+        let identities = authorizer.identities()?;
+        let mut requester = authorizer.requester(&principal, &identities)?;
+        if principal.subject().is_some() {
+            // An empty name is no usable value of a variable, so that might stand for anything.
+            requester.name = Some(String::new());
+        }
+        let query = Query {
+            action,
+            target: target_of(action, resource),
+            bucket: &authorizer.config_of(resource)?,
+            acl: authorizer.acls_of(resource)?[0],
+            circumstances: None,
+        };
+        let decision = decide(&query, &requester);
+        Ok(ExplanationResponse {
+            verdict: match decision.allowed {
+                Truth::Yes => Verdict::Allowed,
+                Truth::Maybe => Verdict::Depends,
+                Truth::No => Verdict::Refused,
+            },
+            reason: decision.reason.to_string(),
+        })
+    }
+
+    async fn principal_named(&self, who: &str) -> Result<Principal, Error> {
+        let unknown = || {
+            let why = format!("{who} is neither a valid key, nor role/NAME of a role, nor *.");
+            Error::NotFound("no-key", why)
+        };
+        if who == "*" {
+            return Ok(self.anonymous());
+        }
+        let Some(name) = who.strip_prefix("role/") else {
+            let key = self.find_lasting_key(who).await?.ok();
+            let principal = key.map(|key| key.principal).filter(Principal::has_key);
+            return principal.ok_or_else(unknown);
+        };
+
+        let identities = self.blobs.authorizer.identities()?;
+        let role = identities.roles.get(name).ok_or_else(unknown)?;
+        let claims = role.claims.clone().into_iter();
+        let subject = Subject {
+            name: who.to_owned(),
+            roles: [(name.to_owned(), role.id)].into(),
+            other_roles: Vec::new(),
+            claims: claims.map(|(name, it)| (name, Claim::Text(it))).collect(),
+        };
+        Ok(Identity::Subject(Arc::new(subject)).into())
+    }
+
+    /// Returns permissions in the short form that roughly describe the principal's own rights. The
+    /// console hides what they do not cover.
+    pub fn approximate_permissions(&self, principal: &Principal) -> Result<Vec<String>, Error> {
+        if principal.is_above_policies() {
+            return Ok(vec![Right::Admin.name().to_owned()]);
+        }
+        if let Some(key) = principal.issued_key()
+            && key.scope.names().next().is_none()
+            && principal.temporary.is_none()
+        {
+            return Ok(key.scope.entries());
+        }
+
+        let identities = self.blobs.authorizer.identities()?;
+        let requester = self.blobs.authorizer.requester(principal, &identities)?;
+        let rights = |actions: &[Action], place: Option<(&str, &str)>| {
+            let mut names = Vec::new();
+            for &action in actions {
+                let target = match place {
+                    Some((bucket, prefix)) => Target::within(action, bucket, Some(prefix)),
+                    None => Target::Node,
+                };
+                let query = Query {
+                    action,
+                    target,
+                    bucket: &BucketConfig::default(),
+                    acl: None,
+                    circumstances: principal.circumstances.as_deref(),
+                };
+                if decide(&query, &requester).allowed != Truth::No {
+                    names.push(action.right().name());
+                }
+            }
+            names.join(",")
+        };
+
+        let mut permissions = BTreeSet::from([rights(&TYPICAL_OF_NODE, None)]);
+        for (beginning, is_open) in places_of(&requester) {
+            let (bucket, prefix) = beginning.split_once('/').unwrap_or((&beginning, ""));
+            let rights = rights(&TYPICAL, Some((bucket, prefix)));
+            if is_open && !rights.is_empty() {
+                permissions.insert(format!("{rights}:{beginning}*"));
+            }
+        }
+        permissions.remove("");
+        Ok(permissions.into_iter().collect())
+    }
+
+    /// Returns the names of the buckets that the principal's own policies mention. A name that ends
+    /// in `*` is a prefix.
+    pub(crate) fn bucket_patterns(&self, principal: &Principal) -> Result<BTreeSet<String>, Error> {
+        let identities = self.blobs.authorizer.identities()?;
+        let requester = self.blobs.authorizer.requester(principal, &identities)?;
+        let mut patterns = BTreeSet::new();
+        for (beginning, is_open) in places_of(&requester) {
+            patterns.insert(match beginning.split_once('/') {
+                Some((bucket, _)) => bucket.to_owned(),
+                None if is_open => format!("{beginning}*"),
+                None => beginning,
+            });
+        }
+        Ok(patterns)
+    }
+}
+
+/// Returns where the policies of `requester` may allow something.
+fn places_of(requester: &Requester<'_>) -> BTreeSet<(String, bool)> {
+    let mut places = BTreeSet::new();
+    if requester.has_all_rights {
+        places.insert((String::new(), true));
+    }
+    for (_, policy) in requester.policies.iter().chain(&requester.limits) {
+        places.extend(policy.places(requester));
+    }
+    places
+}

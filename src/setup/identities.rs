@@ -1,0 +1,124 @@
+//! Plans the policies, the roles and the identity providers of a setup.
+
+use std::collections::BTreeMap;
+
+use gossip_cdn_protocol::model::grant::identity::Identities;
+use gossip_cdn_protocol::model::grant::scope::KeyScope;
+use gossip_cdn_schema::setup::{RoleSetup, Setup};
+use gossip_cdn_service::auth::{check_identities, set_policy, set_role};
+use gossip_cdn_service::{Error, Service};
+
+use crate::{Plan, in_entry};
+
+/// Returns the policies, the roles and the providers of the network as a setup, without secrets.
+pub fn export_identities(service: &Service) -> Result<Setup, Error> {
+    let mut setup = describe(service, &*service.identities()?)?;
+    for provider in setup.providers.values_mut() {
+        provider.secret = None;
+    }
+    Ok(setup)
+}
+
+/// Returns the `may` and the `policies` of an entry whose rights are `scope`.
+pub(crate) fn split_scope(scope: &KeyScope) -> (Vec<String>, Vec<String>) {
+    let mut may = scope.entries();
+    may.retain(|entry| !entry.starts_with("policy:"));
+    (may, scope.policies().to_vec())
+}
+
+/// Returns `identities` as a setup, with the secrets of the providers.
+fn describe(service: &Service, identities: &Identities) -> Result<Setup, Error> {
+    let mut setup = Setup::default();
+    for (name, policy) in &identities.policies {
+        setup
+            .policies
+            .insert(name.clone(), policy.text().to_owned());
+    }
+    for (name, role) in &identities.roles {
+        let (may, policies) = split_scope(&role.scope);
+        let entry = RoleSetup {
+            provider: role.provider.clone(),
+            claims: role.claims.clone(),
+            may,
+            policies,
+        };
+        setup.roles.insert(name.clone(), entry);
+    }
+    for name in identities.providers.keys() {
+        if let Some(provider) = service.provider(identities, name)? {
+            setup.providers.insert(name.clone(), provider);
+        }
+    }
+    Ok(setup)
+}
+
+impl Plan<'_> {
+    /// Plans the changes of the identities, and returns them as they will be afterwards.
+    pub(crate) fn plan_identities(&mut self) -> Result<Identities, Error> {
+        let before = self.service.identities()?;
+        let mut after = Identities::clone(&before);
+        self.set_identities(&mut after)?;
+        self.prune_policies(&mut after);
+        check_identities(&after)?;
+        self.changes_identities = after != *before;
+
+        let old = describe(self.service, &before)?;
+        let new = describe(self.service, &after)?;
+        let documents = |setup: &Setup| -> BTreeMap<_, _> {
+            let policies = setup.policies.iter();
+            let entry = |text| serde_json::json!({ "document": text });
+            policies
+                .map(|(name, text)| (name.clone(), entry(text)))
+                .collect()
+        };
+        let difference = &mut self.difference;
+        difference.add_all("policy", &documents(&old), &documents(&new));
+        difference.add_all("provider", &old.providers, &new.providers);
+        difference.add_all("role", &old.roles, &new.roles);
+        Ok(after)
+    }
+
+    /// Writes the setup's identities into `identities`. It prunes no policy, because the keys that
+    /// name it must go first.
+    pub(crate) fn set_identities(&self, identities: &mut Identities) -> Result<(), Error> {
+        let setup = &self.setup;
+        if !setup.policies.is_empty() || !setup.providers.is_empty() {
+            self.service.require_locked()?;
+        }
+        if self.prunes {
+            identities
+                .roles
+                .retain(|name, _| setup.roles.contains_key(name));
+            let providers = &mut identities.providers;
+            providers.retain(|name, _| setup.providers.contains_key(name));
+        }
+        for (name, text) in &setup.policies {
+            set_policy(identities, name, text).map_err(|error| in_entry("policy", name, error))?;
+        }
+        for (name, entry) in &setup.providers {
+            let mut provider = entry.clone();
+            // An entry without a secret keeps it, unless it would go to somebody else.
+            if let Some(old) = self.service.provider(identities, name)?
+                && old.issuer == provider.issuer
+                && old.client_id == provider.client_id
+            {
+                provider.secret = provider.secret.or(old.secret);
+            }
+            self.service
+                .set_provider(identities, name, &provider)
+                .map_err(|error| in_entry("provider", name, error))?;
+        }
+        for (name, entry) in &setup.roles {
+            set_role(identities, name, entry).map_err(|error| in_entry("role", name, error))?;
+        }
+        Ok(())
+    }
+
+    /// Removes the policies that the setup leaves out, if the plan prunes.
+    pub(crate) fn prune_policies(&self, identities: &mut Identities) {
+        if self.prunes {
+            let policies = &mut identities.policies;
+            policies.retain(|name, _| self.setup.policies.contains_key(name));
+        }
+    }
+}
