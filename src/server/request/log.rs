@@ -108,11 +108,15 @@ pub(super) fn write(request: &HttpRequest, details: &Details, outcome: &Outcome)
 /// Writes the line of the access log. Routes that are called every few seconds log at `debug`.
 fn log_access(entry: &Entry<'_>) {
     let Outcome { bytes, micros, .. } = *entry.outcome;
-    let is_periodic = entry.path.starts_with("/gossip/")
-        || matches!(
+    let is_periodic = match entry.details.kind.api {
+        "peer" => true,
+        "http" => matches!(
             entry.path,
             "/join" | "/healthz" | "/readyz" | "/metrics" | "/-/status"
-        );
+        ),
+        // To a site or to S3, no path is special.
+        _ => false,
+    };
     if is_periodic {
         log_entry!(
             entry,
