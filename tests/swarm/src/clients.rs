@@ -13,6 +13,7 @@ pub(crate) mod locks;
 pub(crate) mod many_files;
 pub(crate) mod messages;
 pub(crate) mod multipart;
+pub(crate) mod policies;
 pub(crate) mod public;
 pub(crate) mod retries;
 pub(crate) mod sites;

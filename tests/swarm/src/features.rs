@@ -67,6 +67,7 @@ pub(crate) const TABLE: &[Row] = &[
     row::<clients::cache::Cache>(Role::Client, "cache"),
     row::<clients::public::PublicBuckets>(Role::Client, "public-buckets"),
     row::<clients::keys::Keys>(Role::Client, "keys"),
+    row::<clients::policies::Policies>(Role::Client, "policies"),
     row::<clients::links::Links>(Role::Client, "links"),
     row::<clients::trash::Trash>(Role::Client, "trash"),
     row::<clients::lifecycle::Lifecycle>(Role::Client, "lifecycle"),

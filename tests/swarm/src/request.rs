@@ -16,7 +16,7 @@ const OPEN_KEY: &str = "gossip:gossip-cdn";
 pub(crate) enum Sender {
     /// The holder of the root key, or anybody in an open network.
     Root,
-    /// The holder of a key, as `ID:SECRET`.
+    /// The holder of a key, as `ID:SECRET`. The id of a temporary key is `ID/TOKEN`.
     Key(String),
     /// Somebody without a key, whose request has a link, a password or a cookie.
     Invited,
@@ -148,14 +148,14 @@ impl Request {
         let api = if self.is_s3 { "S3 " } else { "" };
         let mut text = format!("{api}{} {}", self.method, self.target);
         for (name, value) in &self.headers {
-            if *name != "content-type" {
+            if !matches!(*name, "content-type" | "authorization") {
                 text += &format!(" [{name}: {value}]");
             }
         }
         text += &describe_content(&self.body);
         match &self.sender {
             Sender::Root | Sender::Invited => text,
-            Sender::Key(key) => format!("{text} by {}", key.split(':').next().unwrap()),
+            Sender::Key(key) => format!("{text} by {}", key.split([':', '/']).next().unwrap()),
             Sender::Stranger => format!("{text} by a stranger"),
         }
     }
@@ -172,13 +172,16 @@ fn sign(method: &str, url: &str, headers: &[(&str, &str)], key: &str) -> String 
     }
     parameters.sort_unstable();
     let (id, secret) = key.split_once(':').unwrap();
+    let (id, token) = id
+        .split_once('/')
+        .map_or((id, None), |(id, token)| (id, Some(token)));
     let signed = rusty_s3::signing::sign(
         &jiff::Timestamp::try_from(wall_time()).unwrap(),
         method.unwrap(),
         address.parse().unwrap(),
         id,
         secret,
-        None,
+        token,
         "gossip",
         3600,
         parameters.into_iter(),
