@@ -22,6 +22,9 @@ env: {}
 setup: ""
 # The names of the Secrets that have those variables.
 setupSecrets: []
+# The files that it reads with `from_file`, by their names: `--set-file 'setupFiles.jwks\.json=jwks.json'`. They go into
+# the same ConfigMap.
+setupFiles: {}
 
 # The names under which clients reach the nodes, apart from those of the service.
 hosts: []

@@ -1,10 +1,9 @@
 # Publishes a site from GitHub Actions: the branch main as a release, and every other branch as a preview.
 #
-# Copy it to .github/workflows/ in the site's repository, and publish once by hand to give the site its names. Then set
+# It needs no stored secret, because the node accepts the job's OpenID Connect token. Publish once by hand to give the
+# site its names, and apply setup.toml. Then copy this file to .github/workflows/ in the site's repository, and set
 # - the variable GOSSIP_CDN_NODE, such as https://cdn.example.org;
-# - the variables GOSSIP_CDN_ARCHIVE and GOSSIP_CDN_SHA256: the URL and the checksum of a release archive for x86-64;
-# - the secret GOSSIP_CDN_KEY, as ID:SECRET, in two environments. `production` is limited to the branch main, and gets the
-#   key from `gossip-cdn key create ci --bucket www`. `preview` gets that from `gossip-cdn key create ci --previews www`.
+# - the variables GOSSIP_CDN_ARCHIVE and GOSSIP_CDN_SHA256: the URL and the checksum of a release archive for x86-64.
 name: Publish the site
 
 on:
@@ -13,6 +12,8 @@ on:
 
 permissions:
   contents: read
+  # Every step can ask for the token, also the scripts of the build.
+  id-token: write
 
 # An older build must not overtake a newer one.
 concurrency: site-${{ github.ref }}
@@ -20,7 +21,6 @@ concurrency: site-${{ github.ref }}
 jobs:
   publish:
     runs-on: ubuntu-24.04
-    environment: ${{ github.ref_name == 'main' && 'production' || 'preview' }}
     steps:
       - uses: actions/checkout@v4
         with:
@@ -38,7 +38,15 @@ jobs:
       - name: Publish
         env:
           GOSSIP_CDN_NODE: ${{ vars.GOSSIP_CDN_NODE }}
-          GOSSIP_CDN_KEY: ${{ secrets.GOSSIP_CDN_KEY }}
+        shell: bash
         run: |
-          [ "$GITHUB_REF_NAME" = main ] || preview=(--preview "$GITHUB_REF_NAME")
+          role=deploy
+          if [ "$GITHUB_REF_NAME" != main ]; then
+            role=preview
+            preview=(--preview "$GITHUB_REF_NAME")
+          fi
+          export AWS_ROLE_ARN="arn:aws:iam::000000000000:role/$role"
+          export AWS_WEB_IDENTITY_TOKEN_FILE="$RUNNER_TEMP/token"
+          curl -fsS -H "Authorization: Bearer $ACTIONS_ID_TOKEN_REQUEST_TOKEN" \
+            "$ACTIONS_ID_TOKEN_REQUEST_URL&audience=gossip-cdn" | jq -r .value > "$AWS_WEB_IDENTITY_TOKEN_FILE"
           "$RUNNER_TEMP/gossip-cdn" publish dist/ www "${preview[@]}" >> "$GITHUB_STEP_SUMMARY"

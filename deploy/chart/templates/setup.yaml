@@ -6,4 +6,7 @@ metadata:
   labels: {{- include "gossip-cdn.labels" $ | nindent 4 }}
 data:
   setup.toml: {{ quote . }}
+  {{- range $file, $text := $.Values.setupFiles }}
+  {{ quote $file }}: {{ quote $text }}
+  {{- end }}
 {{- end }}

@@ -16,7 +16,7 @@ spec:
     metadata:
       labels: {{- include "gossip-cdn.labels" . | nindent 8 }}
       # A new setup restarts the pods, and the first of them applies it.
-      annotations: {{- merge (dict "checksum/setup" (sha256sum .Values.setup)) .Values.podAnnotations | toYaml | nindent 8 }}
+      annotations: {{- merge (dict "checksum/setup" (list .Values.setup .Values.setupFiles | toJson | sha256sum)) .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       automountServiceAccountToken: false
       # The variables for a service named gossip-cdn would look like settings of the node.
