@@ -1,5 +1,6 @@
 """Puts S3 servers under load, with presigned requests that wrk sends."""
 
+import functools
 import hashlib
 import hmac
 import http.client
@@ -18,20 +19,25 @@ BUCKET, CONNECTIONS = "figures", 32
 SCRIPTS = Path(__file__).parents[2] / "benches/src"
 NOW = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
 SCOPE = f"{NOW[:8]}/us-east-1/s3/aws4_request"
-QUERY = (
-    f"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={quote(f'{KEY}/{SCOPE}', safe='')}&X-Amz-Date={NOW}"
-    "&X-Amz-Expires=86400&X-Amz-SignedHeaders=host"
-)
-SIGNING_KEY = b"AWS4" + SECRET.encode()
-for step in SCOPE.split("/"):
-    SIGNING_KEY = hmac.digest(SIGNING_KEY, step.encode(), "sha256")
 
 
-def presigned(server, method, key, more=""):
+@functools.cache
+def signer(key_id, secret, token=None):
+    """The query that names an access key, and the key that signs for it."""
+    query = f"X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential={quote(f'{key_id}/{SCOPE}', safe='')}&X-Amz-Date={NOW}&X-Amz-Expires=86400"
+    query += f"&X-Amz-Security-Token={token}" if token else ""
+    signing_key = b"AWS4" + secret.encode()
+    for step in SCOPE.split("/"):
+        signing_key = hmac.digest(signing_key, step.encode(), "sha256")
+    return query + "&X-Amz-SignedHeaders=host", signing_key
+
+
+def presigned(server, method, key, more="", credentials=(KEY, SECRET)):
     """A signed path. boto3 would take minutes for a million."""
-    request = f"{method}\n/{BUCKET}/{key}\n{QUERY}{more}\nhost:{server}\n\nhost\nUNSIGNED-PAYLOAD"
+    query, signing_key = signer(*credentials)
+    request = f"{method}\n/{BUCKET}/{key}\n{query}{more}\nhost:{server}\n\nhost\nUNSIGNED-PAYLOAD"
     said = f"AWS4-HMAC-SHA256\n{NOW}\n{SCOPE}\n{hashlib.sha256(request.encode()).hexdigest()}"
-    return f"/{BUCKET}/{key}?{QUERY}{more}&X-Amz-Signature={hmac.digest(SIGNING_KEY, said.encode(), 'sha256').hex()}"
+    return f"/{BUCKET}/{key}?{query}{more}&X-Amz-Signature={hmac.digest(signing_key, said.encode(), 'sha256').hex()}"
 
 
 def free_address():
