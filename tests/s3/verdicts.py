@@ -27,7 +27,8 @@ CONDITIONS = [
     {"Bool": {"aws:SecureTransport": "true"}},
     {"StringLike": {"aws:username": "user*1"}},
     {"StringNotLike": {"aws:username": "user*1"}},
-    {"Null": {"aws:Referer": True}},
+    {"Null": {"aws:username": False}},
+    {"StringNotLike": {"aws:Referer": "https://*"}},
 ]
 OF_LISTS = [
     {"StringLike": {"s3:prefix": ["in/*", "${aws:username}/*"]}},
@@ -81,12 +82,16 @@ class Verdicts(switch.Minio):
             # MinIO closes some connections after a response, without saying so.
             servers = [client(url, user, OLD_SECRET, retries={"total_max_attempts": 3}) for url in (self.url, node.url)]
             for name, arguments in (any_request(draw, user) for _ in range(REQUESTS)):
+                if name.endswith("object_tagging"):
+                    # MinIO says that an object is missing before it checks the right to its tags.
+                    for root in self.old, node.s3:
+                        root.put_object(Bucket=arguments["Bucket"], Key=arguments["Key"])
                 with ThreadPoolExecutor(2) as pool:
                     old, new = pool.map(lambda s3: verdict(getattr(s3, name), **arguments) != "AccessDenied", servers)
                 allowed += old
                 wrong += [f"{user}: {name} {arguments}: MinIO allows it: {old}; {policies[user]}"] * (old != new)
         print(f"{USERS * REQUESTS} requests, of which MinIO allows {allowed}; {len(wrong)} differences")
-        self.assertFalse(wrong, "\n" + "\n".join(wrong[:10]))
+        self.assertEqual(len(wrong), 0, "\n" + "\n".join(wrong[:20]))
         self.assertGreater(allowed, USERS * REQUESTS // 10)
 
 
