@@ -107,7 +107,7 @@ struct Parsed {
 }
 
 thread_local! {
-    /// Most requests decode the settings of their bucket, with its policy.
+    /// Each request decodes its session policy, and most the settings of their bucket.
     static PARSED: RefCell<Parsed> = RefCell::default();
 }
 

@@ -80,11 +80,15 @@ const EXPIRES: u8 = 4;
 
 /// Rows longer than this many bytes are cached together with their decoded records.
 const LONG_ROW: usize = 16 << 10;
+/// The settings of a bucket are cached beyond this many bytes, which a policy soon takes.
+const LONG_SETTINGS: usize = 1 << 10;
 /// The most rows that are cached.
-const REMEMBERED: usize = 8;
+const REMEMBERED: usize = 16;
+/// Where a row has the flags of its winner.
+const WINNER_FLAGS: usize = 8 + 8 + 16;
 
 /// The long rows that were decoded last, with their records. The record of a large file is read for
-/// each of its blocks.
+/// each of its blocks, and the settings of a bucket several times for each request.
 static DECODED: Mutex<VecDeque<Arc<Decoded>>> = Mutex::new(VecDeque::new());
 
 struct Decoded {
@@ -104,7 +108,13 @@ pub(crate) fn row(state: u64, record: &Record) -> Vec<u8> {
 
 /// Decodes the row of a record. Long rows are decoded through a small cache.
 pub(crate) fn record_of(row: &[u8]) -> Result<Record, Error> {
-    if row.len() <= LONG_ROW {
+    let kind = row.get(WINNER_FLAGS).map(|flags| flags & KIND);
+    let limit = if kind == Some(BUCKET) {
+        LONG_SETTINGS
+    } else {
+        LONG_ROW
+    };
+    if row.len() <= limit {
         return decode(row);
     }
     // Clone the pointers, so that the long comparisons do not hold the lock.
