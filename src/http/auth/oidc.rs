@@ -22,8 +22,6 @@ use crate::errors::HttpError;
 use crate::links::base_url_of;
 use crate::{NO_STORE, uncached_json};
 
-/// The cookie that ties a sign-in to its browser.
-const COOKIE: &str = "sign-in";
 /// The query of a sign-in that has been sent to the node's public URL.
 const MOVED: &str = "moved";
 
@@ -120,15 +118,10 @@ pub(crate) async fn begin_sign_in(
             .finish());
     }
     let start = service.begin_sign_in(&provider, &console).await?;
-    let secure = if console.starts_with("https") {
-        "; Secure"
-    } else {
-        ""
-    };
-    let cookie = format!(
-        "{COOKIE}={}; Path=/-/sign-in; Max-Age={SIGN_IN_SECONDS}; HttpOnly; SameSite=Lax{secure}",
-        start.cookie
-    );
+    let (name, scope) = cookie_of(&request, &service);
+    let value = start.cookie;
+    let cookie =
+        format!("{name}={value}; {scope}; Max-Age={SIGN_IN_SECONDS}; HttpOnly; SameSite=Lax");
     Ok(HttpResponse::SeeOther()
         .insert_header((header::LOCATION, start.url))
         .insert_header((header::SET_COOKIE, cookie))
@@ -168,12 +161,13 @@ pub(crate) async fn finish_sign_in(
     guards: Data<Guards>,
 ) -> Result<HttpResponse, HttpError> {
     check_place(&request, &service, &guards)?;
-    let cookie = sent_cookie(&request).unwrap_or_default();
+    let (name, scope) = cookie_of(&request, &service);
+    let cookie = sent_cookie(&request, name).unwrap_or_default();
     let (key, person) = service
         .finish_sign_in(cookie, &query.state, &query.code, query.iss.as_deref())
         .await?;
     audit_issue(&request, &key.id, &person);
-    let removal = format!("{COOKIE}=; Path=/-/sign-in; Max-Age=0");
+    let removal = format!("{name}=; {scope}; Max-Age=0");
     Ok(HttpResponse::Ok()
         .insert_header((header::SET_COOKIE, removal))
         .insert_header(NO_STORE)
@@ -201,14 +195,24 @@ fn check_place(request: &HttpRequest, service: &Service, guards: &Guards) -> Res
     Ok(())
 }
 
-/// Returns the value of the cookie. Returns `None` if there are two, because a site under a sibling
-/// name may have planted one.
-fn sent_cookie(request: &HttpRequest) -> Option<&str> {
+/// Returns the name and the scope of the cookie that ties a sign-in to its browser. With HTTPS, its
+/// prefix keeps a site under a sibling name from planting one.
+fn cookie_of(request: &HttpRequest, service: &Service) -> (&'static str, &'static str) {
+    if base_url_of(request, &service.settings).starts_with("https") {
+        ("__Host-sign-in", "Path=/; Secure")
+    } else {
+        ("sign-in", "Path=/-/sign-in")
+    }
+}
+
+/// Returns the value of the cookie `name`. Returns `None` if there are two, because one of them was
+/// then planted.
+fn sent_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<&'a str> {
     let headers = request.headers().get_all(header::COOKIE);
     let mut values = headers
         .filter_map(|value| value.to_str().ok())
         .flat_map(|cookies| cookies.split(';'))
-        .filter_map(|cookie| cookie.trim().strip_prefix(COOKIE)?.strip_prefix('='));
+        .filter_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='));
     values.next().filter(|_| values.next().is_none())
 }
 
