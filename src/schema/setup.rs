@@ -141,8 +141,8 @@ pub struct KeySetup {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub may: Vec<String>,
     /// The names of its policies.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub policies: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policies: Option<Vec<String>>,
     /// When it expires, in RFC 3339 and UTC.
     pub until: Option<String>,
     /// How many bytes it may upload in total, such as `10GiB`.
@@ -162,8 +162,8 @@ pub struct RoleSetup {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub may: Vec<String>,
     /// The names of its policies.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub policies: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policies: Option<Vec<String>>,
 }
 
 /// The difference between a network and a setup.

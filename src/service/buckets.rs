@@ -573,14 +573,11 @@ impl Buckets {
     /// the admin right, and no access log may depend on them.
     fn check_loss_of_settings(&self, author: &Principal, bucket: &Bucket) -> Result<(), Error> {
         let defaults = BucketConfig::default();
-        // No action of S3 changes a quota.
-        let action = if bucket.config.has_quota() {
-            Action::Admin
-        } else {
-            Action::PutBucketPolicy
-        };
         let whole = Resource::Bucket(&bucket.name);
-        let is_admin = self.blobs.authorizer.permits(author, action, whole)?;
+        let may = |action| self.blobs.authorizer.permits(author, action, whole);
+        // No action of S3 changes a quota.
+        let is_admin =
+            may(Action::PutBucketPolicy)? && (!bucket.config.has_quota() || may(Action::Admin)?);
         if bucket.config != defaults && !is_admin {
             return Err(Denial::HasSettings.into());
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::model::grant::identity::Identities;
+use gossip_cdn_protocol::model::grant::identity::{Identities, Provider};
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_schema::setup::{RoleSetup, Setup};
 use gossip_cdn_service::auth::{check_identities, set_policy, set_role};
@@ -20,10 +20,11 @@ pub fn export_identities(service: &Service) -> Result<Setup, Error> {
 }
 
 /// Returns the `may` and the `policies` of an entry whose rights are `scope`.
-pub(crate) fn split_scope(scope: &KeyScope) -> (Vec<String>, Vec<String>) {
+pub(crate) fn split_scope(scope: &KeyScope) -> (Vec<String>, Option<Vec<String>>) {
     let mut may = scope.entries();
     may.retain(|entry| !entry.starts_with("policy:"));
-    (may, scope.policies().to_vec())
+    let policies = scope.policies();
+    (may, (!policies.is_empty()).then(|| policies.to_vec()))
 }
 
 /// Returns `identities` as a setup, with the secrets of the providers.
@@ -97,21 +98,41 @@ impl Plan<'_> {
         }
         for (name, entry) in &setup.providers {
             let mut provider = entry.clone();
-            // An entry without a secret keeps it, unless it would go to somebody else.
-            if let Some(old) = self.service.provider(identities, name)?
-                && old.issuer == provider.issuer
-                && old.client_id == provider.client_id
-            {
-                provider.secret = provider.secret.or(old.secret);
+            if let Some(old) = self.service.provider(identities, name)? {
+                self.keep_settings(&mut provider, old);
             }
             self.service
                 .set_provider(identities, name, &provider)
                 .map_err(|error| in_entry("provider", name, error))?;
         }
         for (name, entry) in &setup.roles {
-            set_role(identities, name, entry).map_err(|error| in_entry("role", name, error))?;
+            let mut entry = entry.clone();
+            if let Some(old) = identities.roles.get(name)
+                && !self.prunes
+            {
+                entry.policies = entry.policies.or(split_scope(&old.scope).1);
+            }
+            set_role(identities, name, &entry).map_err(|error| in_entry("role", name, error))?;
         }
         Ok(())
+    }
+
+    /// Fills in the settings that the entry `provider` leaves out, from the `old` ones.
+    fn keep_settings(&self, provider: &mut Provider, old: Provider) {
+        if old.issuer != provider.issuer {
+            return;
+        }
+        if !self.prunes {
+            provider.audience = provider.audience.take().or(old.audience);
+            provider.ca = provider.ca.take().or_else(|| old.ca.clone());
+            provider.jwks = provider.jwks.take().or(old.jwks);
+            provider.client_id = provider.client_id.take().or_else(|| old.client_id.clone());
+            provider.scopes = provider.scopes.take().or(old.scopes);
+        }
+        // The secret stays even when pruning, unless it could go to somebody else.
+        if old.client_id == provider.client_id && old.ca == provider.ca {
+            provider.secret = provider.secret.take().or(old.secret);
+        }
     }
 
     /// Removes the policies that the setup leaves out, if the plan prunes.

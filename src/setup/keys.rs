@@ -125,6 +125,11 @@ impl Plan<'_> {
         if let Some(before) = before.clone() {
             entry.secret = entry.secret.or(before.secret);
             if !self.prunes {
+                // A policy or a limit may be what denies the key something.
+                entry.policies = entry.policies.or(before.policies);
+                let limits = before.may.into_iter().filter(|it| it.starts_with("limit:"));
+                let left_out = Vec::from_iter(limits.filter(|it| !entry.may.contains(it)));
+                entry.may.extend(left_out);
                 entry.name = entry.name.or(before.name);
                 entry.until = entry.until.or(before.until);
                 entry.bytes = entry.bytes.or(before.bytes);
@@ -170,7 +175,7 @@ fn key_request(id: &str, entry: &KeySetup) -> Result<KeyRequest, Error> {
     };
     Ok(KeyRequest {
         name: entry.name.clone().unwrap_or_default(),
-        scope: KeyScope::with_policies(&entry.may, &entry.policies)?,
+        scope: KeyScope::with_policies(&entry.may, entry.policies.as_deref().unwrap_or_default())?,
         until,
         chosen: Some(ChosenKey {
             id: id.to_owned(),

@@ -188,6 +188,14 @@ class Keys(WithPolicies):
             self.assertEqual(self.get(path, key).status, 403, path)
         self.refused("MalformedPolicy", lambda: self.set_bucket_policy(self.allow("gossip:Admin", None)))
 
+    def test_the_link_to_a_blob_ends_when_its_creator_is_denied_reading(self):
+        of_node = lambda effect, action: {"Effect": effect, "Action": action, "Resource": "*"}
+        key = self.key_with(of_node("Allow", "gossip:CreateBlob"))
+        link = json.loads(send("POST", f"{self.a.url}/blobs", b"x", bearer(key) | {"Accept": "application/json"}).data)["url"]
+        self.assertEqual(send("GET", link).data, b"x")
+        self.set_policy(of_node("Allow", "gossip:CreateBlob"), of_node("Deny", "gossip:ReadNode"))
+        self.assertIn(send("GET", link).status, (401, 403))
+
     def test_a_bucket_can_name_a_key(self):
         self.put("key")
         named, other = self.a.issue("metrics"), self.a.issue("metrics")

@@ -90,6 +90,14 @@ class OwnRights(WithPolicies):
         self.a.revoke(parent)
         self.assertEqual(verdict(s3.put_object, **self.at), "ExpiredToken")
 
+    def test_a_bucket_can_deny_a_temporary_key_of_the_root_key(self):
+        s3 = service("s3", self.a, assume(self.a, ROOT))
+        self.set_bucket_policy(self.deny("PutObject", "*"))
+        self.assertEqual(verdict(s3.put_object, **self.at), "AccessDenied")
+        # Nor can it get rid of the policy by removing the bucket.
+        self.a.ask("PATCH", f"/-/buckets/{self.bucket}?max_objects=5")
+        self.assertEqual(verdict(s3.delete_bucket, Bucket=self.bucket), "AccessDenied")
+
     def test_a_key_leaves_no_right_behind(self):
         self.put("key")
         key = assume(self.a, ROOT)
@@ -197,6 +205,26 @@ class Roles(WithPolicies):
         s3 = service("s3", self.c, key_in(self.assume(self.token(groups=["staff", "interns"]))))
         verdicts = [verdict(s3.put_object, Bucket=self.bucket, Key=key) for key in ("job/a", "job/secret", "other/a")]
         self.assertEqual(verdicts, ["ok", "AccessDenied", "AccessDenied"])
+
+    def test_the_deny_of_a_new_role_binds_each_session_that_no_claim_rules_out(self):
+        keys = [key_in(self.assume(self.token(team=team))) for team in ("interns", None, "board")]
+        other = f"{self.name}-interns"
+        self.set_policy(self.deny("PutObject", "*"), name=other)
+        ended = apply(self.a, f'[roles.{other}]\nprovider = "{self.name}"\nclaims = {{ team = "interns" }}\npolicies = ["{other}"]\n')
+        self.assertEqual(ended.returncode, 0, ended.stderr)
+        verdicts = [verdict(service("s3", self.c, key).put_object, Bucket=self.bucket, Key="job/a") for key in keys]
+        self.assertEqual(verdicts, ["AccessDenied", "AccessDenied", "ok"])
+
+    def test_a_setup_keeps_the_policies_and_settings_that_it_leaves_out(self):
+        name, key = self.name, f'[keys.{self.name}]\nmay = ["read"]\n'
+        (secret := FOLDER / name).write_text(name)
+        self.assertEqual(apply(self.a, key + f'secret = {{ from_file = "{secret}" }}\npolicies = ["{name}"]').returncode, 0)
+        before = self.a.output("export")
+        provider = f'[providers.{name}]\nissuer = "{self.provider.issuer}"\n'
+        ended = apply(self.a, key + provider + f'[roles.{name}]\nprovider = "{name}"\nclaims = {{ groups = "staff" }}\n')
+        self.assertEqual((ended.returncode, self.a.output("export")), (0, before), ended.stderr)
+        self.assertEqual(apply(self.a, key + "policies = []").returncode, 0)
+        self.assertNotIn("policies", self.a.ask("GET", "/-/setup")["keys"][name])
 
     def test_an_expired_key_gets_the_error_after_which_sdks_fetch_another(self):
         _, key = exchange(self.b, self.token(), self.name, seconds=1)

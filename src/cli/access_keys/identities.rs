@@ -163,7 +163,11 @@ fn rows(section: Section, setup: Setup) -> Vec<Vec<String>> {
             for (name, role) in setup.roles {
                 let claims = role.claims.iter().map(|(name, it)| format!("{name}={it}"));
                 let claims = Vec::from_iter(claims).join(" ");
-                let policies = role.policies.iter().map(|name| format!("policy:{name}"));
+                let policies = role
+                    .policies
+                    .iter()
+                    .flatten()
+                    .map(|name| format!("policy:{name}"));
                 let may = Vec::from_iter(role.may.iter().cloned().chain(policies)).join(" ");
                 let arn = format!("arn:aws:iam::{ACCOUNT}:role/{name}");
                 rows.push(vec![name, role.provider, claims, may, arn]);

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::encryption::{Encrypted, SecretField};
 use crate::grant::link::LINK_BIT;
-use crate::grant::policy::{Claims, Policy};
+use crate::grant::policy::{Claim, Claims, Policy};
 use crate::grant::scope::KeyScope;
 use crate::grant::{KeyId, MAX_NAME, Secret};
 use crate::ids::{BlobId, first_eight};
@@ -88,9 +88,6 @@ pub struct Subject {
     pub name: String,
     /// The id of each of its roles, by the role's name.
     pub roles: BTreeMap<String, u64>,
-    /// The names of the roles that admit it too, if it has asked for only one. What they deny still
-    /// holds.
-    pub other_roles: Vec<String>,
     /// What the provider has said about it.
     pub claims: Claims,
 }
@@ -139,8 +136,12 @@ impl Identities {
             let stricter = Policy::stricter(Some(ours), Some(theirs)).unwrap_or_default();
             self.policies.insert(name.clone(), stricter);
         }
+        // The role that differs may be one that denies, so all roles of its provider go.
+        let all = self.roles.iter().chain(&other.roles);
+        let differing = all.filter(|(name, _)| self.roles.get(*name) != other.roles.get(*name));
+        let disputed = Vec::from_iter(differing.map(|(_, role)| role.provider.clone()));
         self.roles
-            .retain(|name, role| other.roles.get(name) == Some(role));
+            .retain(|_, role| !disputed.contains(&role.provider));
         self.providers
             .retain(|name, provider| other.providers.get(name) == Some(provider));
         self
@@ -162,6 +163,25 @@ impl Identities {
             roles.push((name.as_str(), role));
         }
         Some(roles)
+    }
+
+    /// Returns the roles that `subject` does not have, but whose `Deny` statements bind it: all of
+    /// its provider that none of its claims rules out. A missing claim rules out nothing, because a
+    /// person can ask their provider for fewer claims.
+    pub fn other_roles_of<'a>(
+        &'a self,
+        subject: &'a Subject,
+    ) -> impl Iterator<Item = (&'a String, &'a Role)> {
+        let provider = subject.name.split_once(':').map(|(provider, _)| provider);
+        let may_hold = |(name, value): (&String, &String)| {
+            let claim = subject.claims.get(name);
+            claim.is_none_or(|claim| *claim == Claim::Omitted || claim.has(value))
+        };
+        self.roles.iter().filter(move |(name, role)| {
+            Some(role.provider.as_str()) == provider
+                && !subject.roles.contains_key(*name)
+                && role.claims.iter().all(may_hold)
+        })
     }
 }
 
@@ -193,5 +213,33 @@ impl Subject {
     /// all issued keys, of the admin key and of the root key.
     pub fn number(&self) -> KeyId {
         KeyId(LINK_BIT | first_eight(&blake3::hash(self.name.as_bytes())) | 0b10)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn with_roles(roles: &[(&str, &str)]) -> Identities {
+        let mut identities = Identities::default();
+        for &(name, provider) in roles {
+            let role = Role {
+                id: 1,
+                provider: provider.to_owned(),
+                claims: [("groups".to_owned(), name.to_owned())].into(),
+                scope: KeyScope::default(),
+            };
+            identities.roles.insert(name.to_owned(), role);
+        }
+        identities
+    }
+
+    #[test]
+    fn a_merge_that_loses_a_role_loses_all_roles_of_its_provider() {
+        let old = with_roles(&[("all", "office"), ("deploy", "ci")]);
+        let new = with_roles(&[("all", "office"), ("deploy", "ci"), ("interns", "office")]);
+        let expected = with_roles(&[("deploy", "ci")]);
+        assert_eq!(old.clone().restricted_by(&new), expected);
+        assert_eq!(new.restricted_by(&old), expected);
     }
 }

@@ -392,11 +392,16 @@ impl Authorizer {
             && link.shared.opens(Resource::Blob(blob))
             && action == Action::GetObject
         {
-            // An upload returns a link even to a key that may not read.
-            self.check_for_creator(principal, Action::ReadNode, Resource::Node)
-                .or_else(|_| {
-                    self.check_for_creator(principal, Action::CreateBlob, Resource::Node)
-                })?;
+            // An upload returns a link even to a key without the right to read.
+            if self
+                .check_for_creator(principal, Action::ReadNode, Resource::Node)
+                .is_err()
+            {
+                self.check_for_creator(principal, Action::CreateBlob, Resource::Node)?;
+                let mut creator = creator_of_link(principal).ok_or(principal.refusal(action))?;
+                creator.circumstances.clone_from(&principal.circumstances);
+                self.check_not_denied(&creator, Action::ReadNode, Resource::Node)?;
+            }
             return Ok(Exposure::Shared);
         }
         match self.check(principal, outside_buckets(action), Resource::Node) {
@@ -444,7 +449,7 @@ impl Authorizer {
                 // No issued key has an empty id, and an empty variable allows nothing.
                 requester.name = Some(String::new());
                 requester.has_all_rights = true;
-                requester.is_exempt = true;
+                requester.is_exempt = principal.temporary.is_none();
             }
             Identity::Issued(key) => {
                 requester.name = Some(key.public_id());
@@ -459,11 +464,9 @@ impl Authorizer {
                     self.add_scope(&mut requester, &role.scope, identities)?;
                 }
                 let mut other = Requester::default();
-                for name in &subject.other_roles {
+                for (name, role) in identities.other_roles_of(subject) {
                     requester.other_roles.push(name);
-                    if let Some(role) = identities.roles.get(name) {
-                        self.add_scope(&mut other, &role.scope, identities)?;
-                    }
+                    self.add_scope(&mut other, &role.scope, identities)?;
                 }
                 requester.other_policies = [other.policies, other.limits].concat();
             }

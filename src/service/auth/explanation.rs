@@ -101,7 +101,6 @@ impl Service {
         let subject = Subject {
             name: who.to_owned(),
             roles: [(name.to_owned(), role.id)].into(),
-            other_roles: Vec::new(),
             claims: claims.map(|(name, it)| (name, Claim::Text(it))).collect(),
         };
         Ok(Identity::Subject(Arc::new(subject)).into())

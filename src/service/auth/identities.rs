@@ -125,7 +125,7 @@ pub fn set_role(identities: &mut Identities, name: &str, setup: &RoleSetup) -> R
         id: random_id()?,
         provider: setup.provider.clone(),
         claims: setup.claims.clone(),
-        scope: KeyScope::with_policies(&setup.may, &setup.policies)?,
+        scope: KeyScope::with_policies(&setup.may, setup.policies.as_deref().unwrap_or_default())?,
     };
     if !role.names_a_claim() {
         return Err(invalid(

@@ -122,17 +122,11 @@ fn admit(
     let mut admitted = Subject {
         name: format!("{provider}:{subject}"),
         roles: Default::default(),
-        other_roles: Vec::new(),
         claims: Claims::new(),
     };
     for (name, role) in &identities.roles {
-        if !role.admits(provider, &claims) {
-            continue;
-        }
-        if wanted.is_none_or(|wanted| wanted == name) {
+        if role.admits(provider, &claims) && wanted.is_none_or(|wanted| wanted == name) {
             admitted.roles.insert(name.clone(), role.id);
-        } else {
-            admitted.other_roles.push(name.clone());
         }
     }
     if admitted.roles.is_empty() {

@@ -64,7 +64,7 @@ pub struct Requester<'a> {
     pub policies: Vec<(&'a str, &'a Policy)>,
     /// The policies that must allow a request too, each with its name.
     pub limits: Vec<(&'a str, &'a Policy)>,
-    /// The roles that it could have asked for as well. Only a `Deny` on them counts.
+    /// The roles that may admit it as well. Only a `Deny` on them counts.
     pub other_roles: Vec<&'a str>,
     /// The policies of those roles, each with its name.
     pub other_policies: Vec<(&'a str, &'a Policy)>,
