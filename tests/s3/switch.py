@@ -109,6 +109,8 @@ POLICIES = {
     "all-in-prefix": [allow("*", "one/in/*")],
     "listed-prefix": [allow("GetObject", "one/in*"), allow("ListBucket", "one", Condition={"StringLike": {"s3:prefix": ["in/*"]}})],
     "tags": [allow("GetObject GetObjectTagging PutObject PutObjectTagging DeleteObjectTagging AbortMultipartUpload", "one/in*")],
+    # Tags may be set but not removed, as in the policy that Velero documents.
+    "backups": [allow("GetObject DeleteObject PutObject PutObjectTagging AbortMultipartUpload ListMultipartUploadParts", "one/*"), allow("ListBucket", "one")],
     "denied": [allow("*", "*"), allow("DeleteObject", "one/*", Effect="Deny")],
     "conditional": [allow("GetObject", "*"), allow("PutObject", "*", Condition={"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}})],
 }
@@ -356,13 +358,13 @@ class Minio(WithPrograms):
             at = {"Bucket": bucket, "Key": f"{folder}file"}
             version = at | {"VersionId": root.put_object(**at)["VersionId"]}
             attempts += [(name, {"Bucket": bucket, "Prefix": folder}) for name in ("list_objects_v2", "list_object_versions")]
-            attempts += [("get_object_tagging", at), ("delete_object_tagging", at)]
+            attempts += [("get_object_tagging", at), ("delete_object_tagging", at), ("put_object_tagging", at | {"Tagging": {"TagSet": [{"Key": "a", "Value": "b"}]}})]
             attempts += [("get_object", at), ("get_object", version), ("put_object", at), ("delete_object", at), ("delete_object", version)]
             attempts += [("delete_bucket_policy", {"Bucket": bucket})]
         for name, arguments in attempts:
             try:
                 getattr(s3, name)(**arguments)
-                found.add(" ".join([name, *(field if field == "VersionId" else value for field, value in arguments.items())]))
+                found.add(" ".join([name, *(field if field in ("VersionId", "Tagging") else value for field, value in arguments.items())]))
             except ClientError as error:
                 self.assertEqual(error.response["Error"]["Code"], "AccessDenied")
         return found
@@ -407,6 +409,18 @@ class Minio(WithPrograms):
         for url, user in itertools.product([self.url, node.url], ["readwrite", "objects"]):
             client(url, user, OLD_SECRET).put_object(Bucket="one", Key=user, Body=b"x", ACL="public-read")
             self.assertIn(send("GET", f"{url}/one/{user}").status, (401, 403))
+
+    def test_an_import_asks_before_it_lets_strangers_write(self):
+        self.old.create_bucket(Bucket="drop")
+        self.old.put_object(Bucket="drop", Key="old", Body=b"x")
+        self.say("mc", "anonymous", "set", "public", "old/drop")
+        node = self.new_network()[0]
+        statuses = lambda: [send(method, f"{node.url}/drop/{key}").status for method, key in (("GET", "old"), ("PUT", "new"))]
+        for flags in ["--dry-run"], []:
+            self.assertIn("--public-writes", node.command("import", self.url, *flags, **REMOTE).stdout)
+        self.assertEqual(statuses(), [401, 401])
+        node.output("import", self.url, "--public-writes", **REMOTE)
+        self.assertEqual(statuses(), [200, 201])
 
     def test_a_network_is_restored_from_its_encrypted_backup(self):
         nodes, mark = self.new_network(), "confidential"
