@@ -243,8 +243,9 @@ impl Booking {
         let mut more = Self::new(shared);
         more.is_restoring = self.is_restoring;
         more.is_duplicate = self.is_duplicate;
+        // The room of small blocks is not free yet when the last of them has left the trash.
         let has_trash = !shared.usage.lock().trash.is_empty();
-        if shared.options.space.is_some() || has_trash {
+        if shared.options.space.is_some() || has_trash || shared.expects_trim() {
             let mut booked = shared.space.booked.lock();
             shared.book(&mut booked, bytes)?;
             more.bytes = bytes;

@@ -183,7 +183,8 @@ impl Shared {
         Ok(())
     }
 
-    fn expects_trim(&self) -> bool {
+    /// Returns whether a trim is running, or is due because the disk is nearly full.
+    pub(crate) fn expects_trim(&self) -> bool {
         match *self.trimmer.lock() {
             TrimmerState::Absent => false,
             TrimmerState::Idle => {

@@ -115,6 +115,18 @@ fn deleting_small_blobs_makes_room_for_a_large_one_while_the_node_runs() {
 }
 
 #[test]
+fn a_large_upload_waits_for_the_room_of_small_blobs_that_have_just_left_the_trash() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = on_small_disk(&folder, "44m", &["--no-bootstrap"]);
+    let large = noise(8 * MIB, 1);
+    for (path, _) in fill(&node, 60_000) {
+        assert_eq!(node.delete(&path).status, 204);
+    }
+    assert_eq!(node.delete("/-/trash?path=/").status, 200);
+    check(&node, &[(node.upload("large.bin", &large), large)]);
+}
+
+#[test]
 fn the_default_space_leaves_out_what_other_programs_use() {
     let folder = tempfile::tempdir().unwrap();
     let node = on_small_disk(&folder, "80m", &["--no-bootstrap"]);
