@@ -1,12 +1,13 @@
 //! The `key` command: issues, lists and revokes access keys.
 
+mod ending;
 mod identities;
+pub(crate) mod review;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_model::grant::scope::KeyScope;
 use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeyResponse, AccessKeysResponse};
-use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::Span;
@@ -16,7 +17,6 @@ use super::client::collect;
 use super::credentials::login;
 use super::credentials::login::read_key;
 use super::error::{CommandError, Tally};
-use super::files::remove::delete;
 use super::screen::{Screen, Verbatim, bytes, printable, table};
 use super::{Connection, Outcome};
 
@@ -51,13 +51,11 @@ enum KeyCommand {
         connection: Connection,
     },
     /// Revoke issued keys on all your nodes, and with them the shared links that they created
-    Revoke {
-        /// Key ids, as shown by `gossip-cdn key ls`
-        #[arg(required = true, value_name = "ID")]
-        ids: Vec<String>,
-        #[command(flatten)]
-        connection: Connection,
-    },
+    Revoke(ending::RevokeArgs),
+    /// Issue a successor with the rights and the links of a key, and let that key expire; for a
+    /// stolen key, use `revoke`
+    #[command(after_help = "Example: gossip-cdn key rotate GCDN5F0A9FA17C1C8D6E --overlap 7d")]
+    Rotate(ending::RotateArgs),
     /// Say whether a key or a role may do something, and which statement decides that
     #[command(after_help = "Example: gossip-cdn key explain shop s3:GetObject shop/a.jpg")]
     Explain(ExplainArgs),
@@ -125,11 +123,8 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
             screen.show(&response.json, &key_table(response.read.keys))?;
             Ok(Tally::default())
         }
-        KeyCommand::Revoke { ids, connection } => {
-            let client = connection.admin().await?;
-            let escaped_ids = ids.iter().map(|id| escaped(id));
-            delete(screen, &client, "/-/keys", escaped_ids).await
-        }
+        KeyCommand::Revoke(arguments) => ending::revoke(screen, arguments).await,
+        KeyCommand::Rotate(arguments) => ending::rotate(screen, arguments).await,
     }
 }
 
@@ -183,8 +178,7 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     let key: Verbatim<AccessKeyResponse> = client.parse(&body)?;
 
     let id = printable(&key.read.id);
-    let secret = printable(&key.read.secret.unwrap_or_default());
-    let variables = format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}");
+    let variables = variables_of(&key.read);
     screen.show(&key.json, if given { "" } else { &variables })?;
 
     let warning = if given {
@@ -200,6 +194,13 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
         printable(key.read.until.as_deref().unwrap_or("it is revoked"))
     ));
     Ok(Tally::default())
+}
+
+/// Returns the id and the secret of a new key as environment variables.
+fn variables_of(key: &AccessKeyResponse) -> String {
+    let id = printable(&key.id);
+    let secret = printable(key.secret.as_deref().unwrap_or_default());
+    format!("AWS_ACCESS_KEY_ID={id}\nAWS_SECRET_ACCESS_KEY={secret}")
 }
 
 /// Combines the values of `--may` and `--bucket` into permissions of the form `RIGHTS[:BUCKET]`.
@@ -232,7 +233,15 @@ fn combine_permissions(may: Vec<String>, buckets: &[String]) -> Vec<String> {
 
 /// Formats access keys as the table that `key ls` prints.
 fn key_table(keys: Vec<AccessKeyResponse>) -> String {
-    let heading = ["ID", "NAME", "MAY", "UNTIL", "STATE", "USED"];
+    let heading = [
+        "ID",
+        "NAME",
+        "MAY",
+        "UNTIL",
+        "STATE",
+        "LAST USED",
+        "UPLOADED",
+    ];
     let mut rows = vec![heading.map(String::from).to_vec()];
     for key in keys {
         let usage = match (key.used, key.bytes) {
@@ -244,7 +253,11 @@ fn key_table(keys: Vec<AccessKeyResponse>) -> String {
             key.name,
             key.may.join(" "),
             key.until.unwrap_or_else(|| "-".to_owned()),
-            key.state.name().to_owned(),
+            match key.successor {
+                Some(successor) => format!("{}, rotated to {successor}", key.state.name()),
+                None => key.state.name().to_owned(),
+            },
+            review::to_the_second(key.last_used.as_deref()),
             usage,
         ]);
     }

@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::client::{Client, with_query};
 use super::credentials::Staleness;
+use super::credentials::confirming;
 use super::error::{CommandError, Tally};
 use super::files::deletion::Consent;
 use super::files::key_ref::KeyRef;
@@ -65,8 +66,8 @@ enum BucketCommand {
         /// Only list the files that would be deleted
         #[arg(long, requires = "recursive")]
         dry_run: bool,
-        /// Do not ask before deleting the files. The command asks only if standard input is a
-        /// terminal
+        /// Do not ask before deleting the files, or before ending the bucket's links and access
+        /// log. The first question is asked only if standard input is a terminal
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
@@ -192,7 +193,7 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             yes,
             connection,
         } => {
-            let client = connection.client().await?;
+            let client = confirming(connection.client().await?, yes || dry_run);
             let consent = Consent::of_flags(dry_run, yes);
             if recursive {
                 delete_all_files(screen, &client, &bucket, consent).await?;

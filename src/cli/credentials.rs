@@ -38,6 +38,7 @@ use super::address::{BlobName, NodeUrl};
 use super::client::Client;
 use super::connector::ExpectedFingerprint;
 use super::error::CommandError;
+use super::screen::consequences::reviewer;
 use super::screen::printable;
 
 /// How the ids of AWS's own keys begin.
@@ -54,6 +55,34 @@ pub struct Connection {
     /// usually http://127.0.0.1:7701]
     #[arg(long, value_name = "URL", env = "GOSSIP_CDN_NODE")]
     node: Option<NodeUrl>,
+}
+
+/// The options of a command whose change may have consequences that it does not name.
+#[derive(Debug, Args)]
+pub(crate) struct Confirming {
+    /// Do not ask before ending a link, a host name, a password or another protection
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+impl Confirming {
+    /// Creates a client as [`Connection::admin`] does.
+    pub(crate) async fn admin(self) -> Result<Client, CommandError> {
+        Ok(confirming(self.connection.admin().await?, self.yes))
+    }
+
+    /// Creates a client as [`Connection::client`] does.
+    pub(crate) async fn client(self) -> Result<Client, CommandError> {
+        Ok(confirming(self.connection.client().await?, self.yes))
+    }
+}
+
+/// Makes `client` accept all consequences without a question if `yes` is true.
+pub(crate) fn confirming(mut client: Client, yes: bool) -> Client {
+    client.reviewer = Some(reviewer(yes));
+    client
 }
 
 /// Whether a command that reads from buckets accepts an outdated answer.
@@ -148,7 +177,9 @@ impl Connection {
             (None, Some(last_login)) => last_login.parse()?,
             (None, None) => local_node::url().parse()?,
         };
-        Ok((Client::new(node), logins))
+        let mut client = Client::new(node);
+        client.reviewer = Some(reviewer(false));
+        Ok((client, logins))
     }
 }
 

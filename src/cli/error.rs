@@ -59,6 +59,12 @@ impl Tally {
         }
     }
 
+    /// Adds the errors of a later step.
+    pub(crate) fn and(self, later: Self) -> Self {
+        let first = self.first.or(later.first);
+        Self { first }
+    }
+
     /// Returns the exit code of the first error, or 0 if there was none.
     pub(crate) fn exit_code(&self) -> i32 {
         self.first.as_ref().map_or(0, exit_code)

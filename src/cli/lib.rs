@@ -166,6 +166,15 @@ pub enum ClientCommand {
     /// Issue, list and revoke access keys, and log in with one
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
+    /// List who can reach what, by which grant, and who has made that grant
+    #[command(
+        after_help = "Example: gossip-cdn access photos\n         gossip-cdn access \
+                            --created-by ci --since 2d"
+    )]
+    Access(access_keys::review::AccessArgs),
+    /// Show who has changed settings, signed in and deleted files, at all nodes
+    #[command(after_help = "Example: gossip-cdn audit photos/2026 --since 2d")]
+    Audit(access_keys::review::AuditArgs),
     /// Create, list and revoke links that open a file or a folder without a key, or take uploads
     #[command(
         after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 \
@@ -272,6 +281,9 @@ pub enum MemberCommand {
                       member invite --owner ada"
     )]
     Invite(owners::InviteArgs),
+    /// Revoke invitations; the nodes that have joined with them stay
+    #[command(after_help = "Example: gossip-cdn member uninvite GCDNDF0A9FA17C1C8D6E")]
+    Uninvite(owners::UninviteArgs),
     /// Make a node call another one, and keep trying until it answers
     ///
     /// Use it when a new node cannot reach the members that its invitation names, for example
@@ -362,6 +374,8 @@ async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
+        ClientCommand::Access(arguments) => access_keys::review::access(&screen, arguments).await,
+        ClientCommand::Audit(arguments) => access_keys::review::audit(&screen, arguments).await,
         ClientCommand::Share(arguments) => shares::run(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
         ClientCommand::Trash(command) => trash::run(&screen, command).await,
@@ -409,6 +423,7 @@ async fn run_member(screen: &Screen, command: MemberCommand) -> Outcome {
         MemberCommand::Ready(arguments) => network::ready(arguments).await,
         MemberCommand::Secret(arguments) => secret::run(screen, arguments).await,
         MemberCommand::Invite(arguments) => owners::invite(screen, arguments).await,
+        MemberCommand::Uninvite(arguments) => owners::uninvite(screen, arguments).await,
         MemberCommand::Introduce(arguments) => network::introduce(screen, arguments).await,
         MemberCommand::Drain(arguments) => placement::drain(screen, arguments).await,
         MemberCommand::Forget(arguments) => network::forget(screen, arguments).await,

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_model::admission::Invitation;
+use gossip_cdn_model::grant::KeyId;
 use gossip_cdn_model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::access::{AccessKeysResponse, KeyState};
 use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse};
@@ -19,6 +20,7 @@ use serde_json::json;
 use super::address::NodeUrl;
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
+use super::files::remove::delete;
 use super::network::NamedMembers;
 use super::screen::{Screen, printable, table};
 use super::shares::is_local_url;
@@ -52,6 +54,22 @@ pub struct InviteArgs {
     at: Option<NodeUrl>,
     #[command(flatten)]
     connection: Connection,
+}
+
+/// Arguments of `member uninvite`.
+#[derive(Debug, Args)]
+pub struct UninviteArgs {
+    /// The ids of the invitations, as shown by `gossip-cdn access`
+    #[arg(required = true, value_name = "ID")]
+    ids: Vec<KeyId>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Runs `member uninvite`: revokes invitations.
+pub(crate) async fn uninvite(screen: &Screen, arguments: UninviteArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    delete(screen, &client, "/-/invitations", arguments.ids.iter()).await
 }
 
 /// Arguments of `expel`.

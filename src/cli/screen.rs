@@ -7,6 +7,7 @@
 //! 4. Each result has a form for people and one in JSON, so `--json` works on every command.
 
 pub(crate) mod blobs;
+pub(crate) mod consequences;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;

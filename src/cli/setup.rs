@@ -14,6 +14,7 @@ use super::credentials::environment::variable;
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, printable};
 use super::{Connection, Outcome};
+use crate::credentials::Confirming;
 
 /// Arguments of `apply`.
 #[derive(Debug, Args)]
@@ -28,7 +29,7 @@ pub struct ApplyArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: Confirming,
 }
 
 /// Arguments of `export`.
@@ -59,10 +60,20 @@ pub(crate) async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
     let path = format!("/-/setup?prune={prune}&dry_run={dry_run}");
     let send = || client.write(Method::PUT, &path).send_json(&setup);
     let response = client.persist(send).await?;
-    let AppliedResponse { changes } = client.parse(&collect(response).await?)?;
+    let AppliedResponse {
+        changes,
+        consequences,
+    } = client.parse(&collect(response).await?)?;
 
     let text: String = changes.iter().map(|line| printable(line) + "\n").collect();
-    screen.show(&json!({ "changes": changes }), &text)?;
+    screen.show(
+        &json!({ "changes": changes, "consequences": consequences }),
+        &text,
+    )?;
+    // The headers of a response have room for only a few, and a dry run has none there.
+    if let Some(reviewer) = &client.reviewer {
+        reviewer.show(&Vec::from_iter(consequences.into_iter().map(|it| it.text)));
+    }
     if changes.is_empty() {
         screen.note("the network matches the file");
     } else {

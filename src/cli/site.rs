@@ -21,6 +21,7 @@ use serde_json::json;
 
 use crate::bucket::{links, make, name};
 use crate::client::{Client, collect, with_query};
+use crate::credentials::Confirming;
 use crate::error::{CommandError, Tally};
 use crate::screen::{Screen, Verbatim, header_row, printable, table};
 use crate::{Connection, Outcome};
@@ -125,7 +126,7 @@ pub struct CreateArgs {
     #[arg(long)]
     plain: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: Confirming,
 }
 
 /// Arguments of `site show` and `site releases`.
@@ -148,7 +149,7 @@ pub struct ApplyArgs {
     #[arg(value_name = "FILE")]
     file: PathBuf,
     #[command(flatten)]
-    connection: Connection,
+    connection: Confirming,
 }
 
 /// Arguments of `site allow-proxy`.
@@ -164,7 +165,7 @@ pub struct AllowProxyArgs {
     #[arg(long)]
     previews: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: Confirming,
 }
 
 /// Arguments of `site explain`.

@@ -25,7 +25,10 @@ const HEADINGS: [(&str, &[&str]); 6] = [
         &["put", "get", "ls", "cp", "mv", "rm", "trash", "du", "share"],
     ),
     ("Web sites and caches", &["publish", "site", "traffic"]),
-    ("Setup", &["bucket", "key", "import", "setup"]),
+    (
+        "Setup",
+        &["bucket", "key", "access", "audit", "import", "setup"],
+    ),
     (
         "Operation",
         &[
@@ -85,6 +88,8 @@ const DESTRUCTIVE: &[&str] = &[
     "revoke",
     "rm",
     "rollback",
+    "rotate",
+    "uninvite",
 ];
 
 /// What other tools call our commands.

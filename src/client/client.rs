@@ -12,7 +12,7 @@
 //! 5. A change that is answered with 503 has changed nothing, so it is sent again. A change whose
 //!    outcome the node does not know (504) is never sent again, because it may still take effect.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,7 @@ use gossip_cdn_model::grant::Secret;
 use gossip_cdn_platform::admin_key::AdminKey;
 use gossip_cdn_platform::http::{ClientSettings, Connector};
 use gossip_cdn_platform::{clock, tls};
+use gossip_cdn_schema::access::consequences::{CONFIRM, Unconfirmed};
 use gossip_cdn_schema::access::{CallerKind, CallerResponse};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::ClientConfig;
@@ -34,6 +35,7 @@ use serde::de::DeserializeOwned;
 
 use super::address::{BlobName, BlobRef, NodeUrl};
 use super::connector::{self, ExpectedFingerprint};
+use super::consequences::{self, Reviewer};
 use super::error::Error;
 
 /// How long connecting may take.
@@ -97,6 +99,8 @@ pub struct Client {
     pub node: NodeUrl,
     key: Option<Key>,
     channel: Channel,
+    /// The confirmation for the request that is being built, if its user has given one.
+    confirmation: Rc<Cell<Option<String>>>,
     /// Why the admin key of a node on this machine is not used.
     #[doc(hidden)]
     pub admin_key_problem: Option<String>,
@@ -106,6 +110,9 @@ pub struct Client {
     stale: bool,
     /// How long the headers of a response may take.
     pub time_limit: Duration,
+    /// Who sees and confirms the consequences of changes. Without one, nothing is confirmed.
+    #[doc(hidden)]
+    pub reviewer: Option<Rc<dyn Reviewer>>,
 }
 
 /// The connections that a client uses for its node.
@@ -132,6 +139,8 @@ impl Client {
             share: None,
             stale: false,
             time_limit: RESPONSE_TIMEOUT,
+            reviewer: None,
+            confirmation: Rc::default(),
         }
     }
 
@@ -288,11 +297,14 @@ impl Client {
     /// Builds a request with any method, and with the client's access key. It uses the connections
     /// that were chosen as safe for that key.
     pub fn write(&self, method: Method, path: &str) -> ClientRequest {
-        let request = match &self.channel {
+        let mut request = match &self.channel {
             Channel::Any => self.http.request(method, format!("{}{path}", self.node)),
             Channel::Private(http) => http.request(method, format!("{}{path}", self.node)),
             Channel::Verified(http) => self.verified_request(http, method, path),
         };
+        if let Some(confirmation) = self.confirmation.take() {
+            request = request.insert_header((CONFIRM, confirmation));
+        }
         match &self.key {
             Some(key) => request.no_decompress().bearer_auth(key.reveal()),
             None => request.no_decompress(),
@@ -317,7 +329,12 @@ impl Client {
     pub async fn answer(&self, sent: SendClientRequest) -> Result<ClientResponse, Error> {
         // awc's own timeout is not used, because it would also cut off a long body.
         match tokio::time::timeout(self.time_limit, sent).await {
-            Ok(Ok(response)) => Ok(response),
+            Ok(Ok(response)) => {
+                if let Some(reviewer) = &self.reviewer {
+                    reviewer.show(&consequences::in_headers(&response));
+                }
+                Ok(response)
+            }
             Ok(Err(error)) => Err(Error::of_send(&self.node, &error)),
             Err(_) => Err(Error::of_send(&self.node, &SendRequestError::Timeout)),
         }
@@ -397,16 +414,25 @@ impl Client {
     }
 
     /// Calls `send` to send a request, and waits for a successful response. While the node answers
-    /// 503 with a short `Retry-After`, waits and sends the request again, a few times at most.
+    /// 503 with a short `Retry-After`, waits and sends the request again, a few times at most. So
+    /// it does if the node asks for a confirmation, and the reviewer gives that.
     pub async fn persist(
         &self,
         send: impl Fn() -> SendClientRequest,
     ) -> Result<ClientResponse, Error> {
         let mut attempt = 1;
+        let mut confirmation = None;
         loop {
+            // `send` takes this at once, so no other request can get it.
+            self.confirmation.set(confirmation.clone());
             let response = self.answer(send()).await?;
             if response.status().is_success() {
                 return Ok(response);
+            }
+            if response.status() == StatusCode::CONFLICT && attempt < CHANGE_ATTEMPTS {
+                confirmation = Some(self.confirm(response).await?);
+                attempt += 1;
+                continue;
             }
             let may_retry =
                 response.status() == StatusCode::SERVICE_UNAVAILABLE && attempt < CHANGE_ATTEMPTS;
@@ -416,6 +442,21 @@ impl Client {
             }
             attempt += 1;
         }
+    }
+
+    /// Returns the confirmation that a response with status 409 asks for. Fails if it has another
+    /// reason, or if the reviewer does not agree.
+    async fn confirm(&self, response: ClientResponse) -> Result<String, Error> {
+        let body = collect(response).await.unwrap_or_default();
+        let (Some(reviewer), Ok(list)) = (&self.reviewer, self.parse::<Unconfirmed>(&body)) else {
+            return Err(Error::Conflict(explain(StatusCode::CONFLICT, &body)));
+        };
+        let texts = Vec::from_iter(list.consequences.into_iter().map(|it| it.text));
+        if reviewer.confirm(&texts) {
+            return Ok(list.confirmation);
+        }
+        let why = "nothing was changed. To accept these consequences, add --yes";
+        Err(Error::Conflict(why.to_owned()))
     }
 
     /// Sends a change as [`Self::perform`] does, and parses the JSON of the response.

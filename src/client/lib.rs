@@ -22,6 +22,8 @@ pub mod address;
 pub mod client;
 #[doc(hidden)]
 pub mod connector;
+#[doc(hidden)]
+pub mod consequences;
 mod error;
 #[doc(hidden)]
 pub mod events;

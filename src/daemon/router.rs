@@ -1,5 +1,7 @@
 //! Dispatches a request to a site, the S3 API, or the native API.
 
+mod audit;
+
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::{Method, StatusCode, Version};
@@ -104,7 +106,9 @@ async fn serve_api(
     }
 
     let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else {
-        return dispatch(guards, request, next).await;
+        let response = dispatch(guards, request, next).await?;
+        audit::record(&response).await;
+        return Ok(response);
     };
     let mut response = if request.method() == Method::OPTIONS {
         ServiceResponse::new(request.into_parts().0, cors.preflight())
@@ -119,6 +123,7 @@ async fn serve_api(
         Box::pin(dispatch(guards, request, next)).await?
     };
     cors.apply(response.response_mut());
+    audit::record(&response).await;
     Ok(response)
 }
 

@@ -11,6 +11,7 @@
 //! 4. The store is closed.
 
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub struct RunningNode {
     pub id: NodeId,
     /// The address on which it listens.
     pub address: SocketAddr,
+    /// Its data folder.
+    pub(crate) folder: PathBuf,
     pub(crate) server: serve::Server,
     /// The server of `--redirect-from`.
     pub(crate) redirector: Option<serve::Server>,
@@ -109,6 +112,7 @@ impl RunningNode {
         self.driver.conclude().await.ok();
         let servers = self.redirector.iter().chain([&self.server]);
         join_all(servers.map(|server| server.stop(serve::Stop::Gracefully))).await;
+        drop(timeout(COMMIT_TIMEOUT, self.service.close_trail(&self.folder)).await);
         // Wait for the tasks that outlive their requests, before and after leaving the network.
         self.tasks.close();
         drop(timeout(COMMIT_TIMEOUT, self.tasks.wait()).await);

@@ -111,6 +111,10 @@ async fn run_steps(
     let service = Rc::new(make_service());
     let jobs = ServiceJobs::new(backend.jobs.clone(), make_service);
     jobs.spawn_maintenance();
+    let folder = dir.clone();
+    jobs.spawn("audit-trail", async move |service: Service| {
+        service.keep_trail(&folder).await
+    });
     jobs.spawn_for_edge(&edge, server.sites);
     if let Some(name_server) = name_server {
         let event_loop = jobs.spawn_name_server(name_server, edge.dns, address)?;
@@ -123,6 +127,7 @@ async fn run_steps(
     let id = backend.store.identity().id;
     tracing::debug!(node = %id, %address, advertised = %url, open_files, "serving");
     Ok(RunningNode {
+        folder: dir,
         id,
         address,
         server: server.handle,

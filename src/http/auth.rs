@@ -12,6 +12,7 @@
 mod cookies;
 pub(crate) mod may;
 pub(crate) mod oidc;
+mod review;
 mod watched;
 
 use std::ops::Range;
@@ -38,6 +39,7 @@ use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
 use self::may::Target as _;
+pub(crate) use self::review::{note_routine, review, review_naming};
 pub(crate) use self::watched::Watched;
 use crate::errors::problem;
 use crate::key_path::KeyPath;
@@ -94,7 +96,9 @@ pub(crate) async fn admit(
     } else {
         service.anonymous()
     };
-    let (client, key_id) = service.identify(&principal, request::sender_of(request).address);
+    let address = request::sender_of(request).address;
+    let principal = principal.at(address);
+    let (client, key_id) = service.identify(&principal, address);
     request::identify(request, client, key_id);
 
     if resource.is_none() && is_open_path(request.match_info().as_str()) {
@@ -196,6 +200,9 @@ pub(crate) fn check(
             Action::Admin
         };
         audit(request, audited);
+        request::note(request, |details| {
+            details.object = details.object.take().or(resource.path());
+        });
     }
     let exposure = service_of(request)?.authorize(&principal(request), action, resource)?;
     allow(request, exposure);
@@ -305,6 +312,7 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
         }
     }
     cookies::set_cookie(request, response);
+    review::finish(request, response);
 
     if status == StatusCode::PRECONDITION_FAILED {
         if may_read_target(request) {

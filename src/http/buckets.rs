@@ -20,8 +20,10 @@ use gossip_cdn_schema::keys::{is_folder, path_of};
 use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_server::request;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
+use gossip_cdn_service::consequences::Naming;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
@@ -259,12 +261,14 @@ pub(crate) async fn make_bucket(
     }
     let is_new = service
         .buckets
-        .make(&auth::principal(&request), &name, |config| {
+        .make(&auth::review(&request), &name, |config| {
             config.is_eventual = is_eventual
         })
         .await?;
 
     let mut response = if is_new {
+        auth::audit(&request, request::Action::Admin);
+        request::note(&request, |details| details.object = Some(name.clone()));
         HttpResponse::Created()
     } else {
         HttpResponse::Ok()
@@ -303,10 +307,15 @@ pub(crate) async fn change_bucket(
     }
     check_consistency(&service, change.consistency)?;
     let apply = |config: &mut BucketConfig| change.apply(&name, config);
+    let review = auth::review(&request);
     if change.dry_run == Some(true) {
-        service.buckets.check_configure(&name, apply).await?;
+        auth::note_routine(&request);
+        service
+            .buckets
+            .check_configure(&review, &name, apply)
+            .await?;
     } else {
-        service.buckets.configure(&name, apply).await?;
+        service.buckets.configure(&review, &name, apply).await?;
     }
     Ok(HttpResponse::Ok().json(describe_by_name(&request, &service, &name)?))
 }
@@ -337,12 +346,12 @@ pub(crate) async fn remove_bucket(
     query: Query<RemovalQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let principal = auth::principal(&request);
-    if query.dry_run {
-        service.buckets.check_remove(&principal, &name).await?;
-    } else {
-        service.buckets.remove(&principal, &name).await?;
+    if !query.dry_run {
+        auth::audit(&request, request::Action::Admin);
+        request::note(&request, |details| details.object = Some(name.clone()));
     }
+    let review = auth::review_naming(&request, Naming::Settings);
+    Box::pin(service.remove_bucket(&review, &name, query.dry_run)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

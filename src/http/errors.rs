@@ -72,6 +72,11 @@ pub(crate) fn problem(error: &Error) -> Problem {
         K::Full => with_status(StatusCode::INSUFFICIENT_STORAGE),
     };
 
+    if let Error::NeedsConsent(list) = error {
+        return problem
+            .member("consequences", &list.consequences)
+            .member("confirmation", &list.confirmation);
+    }
     // The cause goes only to the log, not to the client.
     match error.cause() {
         Some(cause) => problem.private(cause),

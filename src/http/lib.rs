@@ -265,6 +265,7 @@ fn mount_operations(routes: &mut Routes<'_>) {
     routes.add(members::introduce);
     routes.add(members::forget);
     routes.add(invitations::invite);
+    routes.add(invitations::revoke_invitation);
     routes.add(invitations::expel);
     routes.add(invitations::expel_owner);
     routes.add(invitations::secret);
@@ -276,6 +277,9 @@ fn mount_access(routes: &mut Routes<'_>) {
     routes.add(access_keys::issue);
     routes.add(access_keys::list_access_keys);
     routes.add(access_keys::revoke);
+    routes.add(access_keys::rotate);
+    routes.add(access_keys::review::list_grants);
+    routes.add(access_keys::review::search_trail);
     routes.add(access_keys::whoami);
     routes.add(access_keys::begin_session);
     routes.add(access_keys::end_session);

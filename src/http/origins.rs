@@ -67,7 +67,7 @@ pub(crate) async fn purge(
     sites: Data<Sites>,
 ) -> Result<HttpResponse, HttpError> {
     let (host, path) = query.host_and_path()?;
-    auth::audit(&request, Action::Admin);
+    auth::audit(&request, Action::Routine);
     request::note(&request, |details| details.subject = Some(host.clone()));
     // A permission can name a host as if it were a bucket. Any other name needs the right on the
     // whole node.

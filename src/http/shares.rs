@@ -79,7 +79,7 @@ pub(crate) async fn create_link(
     JsonBody(body): JsonBody<LinkRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    audit(&request, Action::Admin);
+    audit(&request, Action::Routine);
     let LinkRequest {
         blob,
         bucket,
@@ -206,7 +206,7 @@ pub(crate) async fn revoke_link(
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    audit(&request, Action::Admin);
+    audit(&request, Action::Routine);
     service.revoke_link(&principal, id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -242,7 +242,7 @@ pub(crate) async fn share(
     query: Query<ShareQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    audit(&request, Action::Admin);
+    audit(&request, Action::Routine);
     let shareable = find_shareable(&request, &service, &query, policy::Action::ListBucket).await?;
     // This gives the bucket, if there is one, the incarnation that `sign_link` needs.
     service.prepare_link(&shareable.shared).await?;
@@ -287,7 +287,7 @@ pub(crate) async fn unshare(
     token: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    audit(&request, Action::Admin);
+    audit(&request, Action::Routine);
     let Ok(link) = token.parse() else {
         let detail =
             "This is not the token of a shared link. Check that you have copied all of it.";

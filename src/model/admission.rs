@@ -117,7 +117,7 @@ pub enum NotAdmitted {
          `gossip-cdn secret` and `gossip-cdn invite`"
     )]
     Uninvited,
-    /// The invitation has expired, or an expulsion has revoked it.
+    /// The invitation has expired, or was revoked.
     #[error("the invitation has expired: create a new one with `gossip-cdn invite`")]
     Ended,
     /// The invitation has no uses left.
@@ -239,6 +239,15 @@ impl Admission {
         };
         let acceptance = acceptance_bytes(network, signed_keys);
         self.terms.key.has_signed(&acceptance, self.accepted)
+    }
+
+    /// Returns the invitation that a new node relies on: that of its owner if it is a guest's first
+    /// node, and otherwise its own.
+    pub fn invitation(&self, is_first_node: bool) -> Terms {
+        match &self.charter {
+            Some(charter) if is_first_node => charter.terms,
+            Some(_) | None => self.terms,
+        }
     }
 
     /// Checks that a new node may join with this admission at the time `now`. `known` are the

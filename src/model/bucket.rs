@@ -23,6 +23,8 @@ pub mod site;
 use serde::{Deserialize, Serialize};
 
 pub use self::config::BucketConfig;
+use crate::encryption::Encrypted;
+use crate::grant::author::Authors;
 use crate::grant::policy::MAX_POLICY;
 use crate::is_default;
 use crate::object::{ObjectError, check_place, has_control};
@@ -58,6 +60,9 @@ pub struct BucketSettings {
     pub is_provisional: bool,
     /// What clients can change.
     pub config: BucketConfig,
+    /// Who has made the grants in `config`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub authors: Option<Encrypted<Authors>>,
 }
 
 impl BucketSettings {
@@ -69,6 +74,7 @@ impl BucketSettings {
             created: None,
             is_provisional: false,
             config,
+            authors: None,
         }
     }
 
@@ -94,7 +100,7 @@ impl BucketSettings {
         // Then take the stricter value of each setting. Provisional settings are only the defaults
         // of a new bucket, so they restrict nothing.
         for (_, other) in contenders {
-            if !other.is_provisional && other != newest {
+            if !other.is_provisional && other.config != newest.config {
                 merged.config = merged.config.restricted_by(&other.config);
             }
         }

@@ -11,6 +11,7 @@
 //! 5. A [`policy`] says what is allowed or denied. Named policies, roles and providers are in
 //!    [`identity`].
 
+pub mod author;
 pub mod identity;
 pub mod ledger;
 pub mod link;
@@ -23,6 +24,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use self::author::Author;
 use self::scope::KeyScope;
 use crate::ids::{NameError, NodeId};
 use crate::text_serde;
@@ -94,6 +96,12 @@ pub struct IssuedKey {
     /// The fingerprint of the owner's key when the key was issued. Replacing the owner's secret
     /// invalidates the key.
     pub owner_key: u32,
+    /// Who has issued the key, and when.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub author: Option<Author>,
+    /// If the key is the successor of another: the name by which policies know them both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited_name: Option<String>,
 }
 
 /// The secret of a key. `Debug` hides it.
@@ -140,6 +148,12 @@ impl IssuedKey {
             .unwrap_or_else(|| self.id.to_string())
     }
 
+    /// Returns the name by which policies know this key, which is `aws:username`.
+    pub fn username(&self) -> String {
+        let inherited = self.inherited_name.clone();
+        inherited.unwrap_or_else(|| self.public_id())
+    }
+
     /// Returns whether this key only signs temporary keys. No client gets its secret.
     pub fn is_signer(&self) -> bool {
         self.scope.is_empty()
@@ -147,7 +161,10 @@ impl IssuedKey {
 
     /// Returns whether the name, the id and the secret are within their limits.
     pub fn is_well_formed(&self) -> bool {
+        let is_id = |name: &str| is_chosen_id(name) || name.parse::<KeyId>().is_ok();
         is_key_name(&self.name)
+            && self.author.as_ref().is_none_or(Author::is_well_formed)
+            && self.inherited_name.as_deref().is_none_or(is_id)
             && self.chosen_id.as_deref().is_none_or(is_chosen_id)
             && self.secret.is_well_formed()
     }
@@ -232,6 +249,8 @@ mod tests {
             issuer,
             expulsions: 0,
             owner_key: u32::MAX,
+            author: None,
+            inherited_name: None,
         }
     }
 

@@ -19,6 +19,7 @@
 //! versions name no owner and are called **common**: every owner may write them.
 
 pub mod access_log;
+pub mod audit;
 pub mod dns;
 pub mod hosts;
 pub mod purge;

@@ -537,6 +537,8 @@ mod tests {
             bytes: Some(100),
             issuer: driver.core.node.id(),
             expulsions: 0,
+            author: None,
+            inherited_name: None,
             owner_key: 0,
         };
         change_ledger(driver, handle, LedgerChange::Issue(Box::new(key)));

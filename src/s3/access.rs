@@ -245,6 +245,7 @@ impl Call {
         if action.right() == Right::Admin && !self.request.http.method().is_safe() {
             note(&self.request.http, |details| {
                 details.action = Some(request::Action::Admin);
+                details.object = resource.path();
             });
         }
         self.service

@@ -16,6 +16,7 @@ use gossip_cdn_schema::headers::IGNORES_ACLS;
 use gossip_cdn_server::request::{self, note};
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
+use gossip_cdn_service::consequences::Review;
 use gossip_cdn_service::{Error, Service};
 use http1::HeaderMap;
 use s3s::{S3Response, dto};
@@ -80,8 +81,17 @@ impl Call {
     /// Marks the request for the audit log. `change` has the values that it asks for.
     pub(super) fn audit(&self, change: String) {
         note(&self.request.http, |details| {
-            details.action = Some(request::Action::Admin);
+            details.action = Some(request::Action::Routine);
             details.change = Some(change);
+        });
+    }
+
+    /// Marks the request as a change of the settings of `bucket`, whose consequences `review` has.
+    fn audit_settings(&self, bucket: &str, review: &Review) {
+        note(&self.request.http, |details| {
+            details.action = Some(request::Action::Admin);
+            details.object = Some(bucket.to_owned());
+            details.consequences = review.accepted();
         });
     }
 
@@ -98,10 +108,11 @@ impl Call {
             change(config);
             Ok(())
         };
-        self.service
-            .buckets
-            .configure(bucket, infallible_change)
-            .await?;
+        let review = Review::unasked(&self.principal);
+        let buckets = &self.service.buckets;
+        let result = buckets.configure(&review, bucket, infallible_change).await;
+        self.audit_settings(bucket, &review);
+        result?;
         Ok(empty())
     }
 
@@ -188,12 +199,11 @@ pub(super) async fn create_bucket(
         config.lock = has_locks.then(LockSettings::default);
         config.tags = tags.clone().unwrap_or_default();
     };
-    let is_new = call
-        .service
-        .buckets
-        .make(&call.principal, name, initialize)
-        .await?;
-    if !is_new {
+    let review = Review::unasked(&call.principal);
+    let is_new = call.service.buckets.make(&review, name, initialize).await?;
+    if is_new {
+        call.audit_settings(name, &review);
+    } else {
         let config = call.bucket(name).await?.config;
         let lacks_public_access = is_public && !config.public_prefixes(name).contains("");
         let lacks_locks = has_locks && config.lock.is_none();
@@ -241,10 +251,10 @@ pub(super) async fn delete_bucket(
     call: &Call,
     input: dto::DeleteBucketInput,
 ) -> OperationResult<dto::DeleteBucketOutput> {
-    call.service
-        .buckets
-        .remove(&call.principal, &input.bucket)
-        .await?;
+    let review = Review::unasked(&call.principal);
+    let result = Box::pin(call.service.remove_bucket(&review, &input.bucket, false)).await;
+    call.audit_settings(&input.bucket, &review);
+    result?;
     Ok(empty())
 }
 

@@ -12,6 +12,7 @@ use gossip_cdn_server::body::Body;
 use gossip_cdn_server::guard::Guards;
 use gossip_cdn_server::pool::{Client, Permit};
 use gossip_cdn_server::request::client_of;
+use gossip_cdn_server::request::sender_of;
 use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::barriers::Freshness;
@@ -176,7 +177,7 @@ impl Call {
             request: Rc::clone(request),
             service: request.service.clone(),
             freshness: Freshness::of(&principal),
-            principal,
+            principal: principal.at(sender_of(&request.http).address),
             import: None,
             xml: None,
             trailers: None,

@@ -1,5 +1,8 @@
 //! Request and response types for access keys and shared links.
 
+pub mod consequences;
+pub mod review;
+
 use gossip_cdn_model::grant::Secret;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -58,6 +61,14 @@ pub struct AccessKeyResponse {
     pub issuer: String,
     /// Whether the key works.
     pub state: KeyState,
+    /// The key or the person who has issued it, or null if that is unknown.
+    pub created_by: Option<String>,
+    /// When it was issued, or null if that is unknown.
+    pub created: Option<String>,
+    /// The beginning of the last hour in which it was used, or null if it never was.
+    pub last_used: Option<String>,
+    /// The id of the key that replaces it, or null if it was not rotated.
+    pub successor: Option<String>,
 }
 
 /// Whether an issued access key works.

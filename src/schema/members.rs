@@ -190,6 +190,8 @@ pub struct AbsentVoter {
 /// An invitation to a closed network.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct InvitationResponse {
+    /// The id by which it is listed and revoked. It is not secret.
+    pub id: String,
     /// The secret invitation code. Use it on the new node:
     /// `echo INVITATION | gossip-cdn node --join -`.
     pub invitation: String,

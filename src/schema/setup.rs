@@ -171,4 +171,6 @@ pub struct RoleSetup {
 pub struct AppliedResponse {
     /// One line for each change, without secrets. It begins with `+`, `~` or `-`.
     pub changes: Vec<String>,
+    /// What these changes expose, delete and end.
+    pub consequences: Vec<crate::access::consequences::Consequence>,
 }

@@ -27,13 +27,14 @@ use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage as _, HttpRequest, HttpResponse};
+use gossip_cdn_schema::access::consequences::Consequence;
 use gossip_cdn_schema::site::traffic::Subject;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
 use self::log::Outcome;
 pub(crate) use self::log::RateLimit;
-pub use self::log::{AUDIT, Action};
+pub use self::log::{AUDIT, Action, loggable_path};
 use self::metrics::{Recorder, RequestKind, SentBytes};
 use self::proxies::TrustedProxies;
 pub use self::response_body::ResponseBody;
@@ -103,6 +104,10 @@ pub struct Details {
     pub subject: Option<String>,
     /// The values that an action asks for. They must contain no secret.
     pub change: Option<String>,
+    /// The bucket or the object that an action is about.
+    pub object: Option<String>,
+    /// What an action has exposed, deleted and ended.
+    pub consequences: Vec<Consequence>,
 }
 
 /// Applies `change` to the [`Details`] of a request.
@@ -288,6 +293,7 @@ fn prepare_report(
         request: request.clone(),
         subject,
         client: details.sender.address,
+        key: details.key.take(),
         method: outcome.method,
         status: outcome.status,
         bytes: 0,

@@ -32,6 +32,7 @@
 //! | `principal`, `credentials` | who sent a request, and how that is verified |
 //! | `authorizer`, `explanation` | the decision, and its reasons for people |
 //! | `keys`, `links`, `aliases` | issuing and revoking access keys and shared links |
+//! | `rotation` | replacing a key, and when it was last used |
 //! | `identities` | changing policies, roles and providers |
 //! | `sessions`, `temporary` | the short-lived keys of the console, and those of STS |
 //! | `oidc` | the tokens of identity providers, and signing in there |
@@ -53,6 +54,7 @@ mod locks;
 mod oidc;
 mod principal;
 mod publishing;
+mod rotation;
 mod sessions;
 mod temporary;
 mod throttle;
@@ -72,6 +74,7 @@ pub use self::identities::{check_identities, check_policy_names, set_policy, set
 pub use self::keys::{CheckedKey, ChosenKey, KeyRequest};
 pub use self::links::{LinkOptions, LinkVisit};
 pub use self::oidc::{SIGN_IN_SECONDS, SignInStart};
+pub(crate) use self::principal::Origin;
 pub use self::principal::{Identity, LinkAccess, Principal, Shared, TemporaryTerms};
 pub use self::sessions::{SessionId, SessionKey};
 pub use self::temporary::{TemporaryKey, TemporaryRequest, is_temporary_id};
@@ -106,6 +109,19 @@ pub enum Resource<'a> {
 }
 
 impl<'a> Resource<'a> {
+    /// Returns `BUCKET` or `BUCKET/KEY`, if this is a bucket or something in one.
+    pub fn path(self) -> Option<String> {
+        match self {
+            Self::Bucket(bucket) | Self::PartOf(bucket) => Some(bucket.to_owned()),
+            Self::Object(_, bucket, key) | Self::Listing(_, bucket, key) => {
+                Some(format!("{bucket}/{key}"))
+            }
+            Self::Node | Self::Membership | Self::Invitation | Self::OwnerKey | Self::Blob(_) => {
+                None
+            }
+        }
+    }
+
     /// Returns the name of the bucket that the resource is, or is in.
     fn bucket(self) -> Option<&'a str> {
         match self {

@@ -34,6 +34,8 @@ use prometheus_client::metrics::counter::Counter;
 pub use self::put::{Arrived, Shape};
 pub(crate) use self::recent::RecentUploads;
 pub use self::write::WriteOptions;
+use crate::Settings;
+use crate::audit::Trail;
 use crate::auth::Authorizer;
 use crate::barriers::Barriers;
 use crate::encryption::Encryption;
@@ -42,7 +44,7 @@ use crate::quota::Quotas;
 /// The blob operations of a node.
 #[derive(Clone)]
 pub struct Blobs {
-    store: Store,
+    pub(crate) store: Store,
     pub(crate) driver: Handle,
     /// Runs writes to their end even if the client disconnects.
     pub(crate) tasks: Tasks,
@@ -53,6 +55,7 @@ pub struct Blobs {
     pub(crate) authorizer: Authorizer,
     pub(crate) barriers: Barriers,
     pub(crate) encryption: Encryption,
+    pub(crate) trail: Trail,
     undecided: names::UndecidedRequests,
     pub(crate) recent: RecentUploads,
     pub(crate) blocks: Blocks,
@@ -94,7 +97,8 @@ pub struct Counts {
 
 impl Blobs {
     /// Creates the blob operations for a store, and for the protocol core behind `driver`.
-    pub fn new(store: Store, driver: Handle, tasks: Tasks, limits: Limits) -> Self {
+    pub fn new(store: Store, driver: Handle, tasks: Tasks, settings: &Settings) -> Self {
+        let limits = settings.limits;
         let barriers = Barriers::new(store.clone(), driver.clone());
         let uploads = Pool::new(limits.max_uploads);
         Self {
@@ -102,6 +106,7 @@ impl Blobs {
             blocks: Blocks::new(store.clone(), driver.clone(), tasks.clone()),
             encryption: Encryption::new(store.clone(), driver.clone()),
             authorizer: Authorizer::new(store.clone(), driver.clone()),
+            trail: Trail::new(settings),
             barriers,
             store,
             driver,

@@ -28,6 +28,8 @@ use gossip_cdn_platform::clock;
 pub use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::{BucketSettings, Incarnation, MAX_CONFIG, MAX_LIFECYCLE};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
+use gossip_cdn_protocol::model::encryption::Encrypted;
+use gossip_cdn_protocol::model::grant::author::Authors;
 use gossip_cdn_protocol::model::grant::policy::{Action, Policy};
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -43,6 +45,8 @@ use crate::admin::access_logs;
 use crate::auth::{Authorizer, Denial, Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::{Blobs, WriteOptions};
+use crate::consequences::{Consequence, Review, changes_of_bucket};
+use crate::webhooks::check_use;
 use crate::{Error, Service};
 
 /// How many times a change of the settings is tried if concurrent writes keep changing them first.
@@ -84,6 +88,8 @@ pub struct Bucket {
     /// Distinguishes it from earlier buckets of the same name; `None` if it has objects but no
     /// settings.
     pub(crate) incarnation: Option<Incarnation>,
+    /// Who has made the grants in its settings.
+    pub(crate) authors: Option<Encrypted<Authors>>,
 }
 
 impl Bucket {
@@ -111,6 +117,7 @@ impl Bucket {
                 created: settings.created.unwrap_or_default(),
                 config: settings.config,
                 incarnation: Some(settings.incarnation),
+                authors: settings.authors,
             }));
         }
 
@@ -122,11 +129,31 @@ impl Bucket {
             created: stamp.wall(),
             config: initial_config(record),
             incarnation: None,
+            authors: None,
         }))
     }
 }
 
 impl Service {
+    /// Removes an empty bucket, which ends its links and its access log. With `is_dry_run`, writes
+    /// nothing, and fails only if it would fail for an empty bucket too.
+    pub async fn remove_bucket(
+        &self,
+        review: &Review,
+        name: &str,
+        is_dry_run: bool,
+    ) -> Result<(), Error> {
+        self.barriers.pass().await?;
+        let bucket = self.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        self.buckets
+            .check_remove(&review.author, &bucket, !is_dry_run)?;
+        self.accept(review, self.consequences_of_removing(name).await?)?;
+        if is_dry_run {
+            return Ok(());
+        }
+        self.buckets.remove(&review.author, name).await
+    }
+
     /// Lists the buckets in which the principal's key has a right, as fresh as the request needs.
     /// See [`Buckets::list_visible`] for the other parameters.
     pub async fn buckets_of(
@@ -379,7 +406,7 @@ impl Buckets {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if self.bucket(name)?.is_none() {
-                Box::pin(self.make(author, name, |_| ())).await?;
+                Box::pin(self.make(&Review::unasked(author), name, |_| ())).await?;
             }
             Ok(())
         })
@@ -389,10 +416,11 @@ impl Buckets {
     /// settings. Returns whether it is new.
     pub async fn make(
         &self,
-        author: &Principal,
+        review: &Review,
         name: &str,
         change: impl Fn(&mut BucketConfig),
     ) -> Result<bool, Error> {
+        let author = &review.author;
         // Some clients create their bucket before every upload. An eventual bucket must accept
         // uploads in a minority, so it skips the barrier.
         if self.blobs.barriers.is_strong(Resource::Bucket(name))? {
@@ -405,7 +433,7 @@ impl Buckets {
         check_may_create(&self.blobs.authorizer, author, name)?;
         let cost = RECORD_OVERHEAD + name.len() as u64;
         self.blobs.quotas.charge(author, cost).await?;
-        self.write_first_settings(name, change).await
+        self.write_first_settings(review, name, change).await
     }
 
     /// Returns the incarnation of a bucket. If the bucket has objects but no settings, and thus no
@@ -424,6 +452,7 @@ impl Buckets {
     /// settings. Returns whether it wrote them.
     async fn write_first_settings(
         &self,
+        review: &Review,
         name: &str,
         change: impl Fn(&mut BucketConfig),
     ) -> Result<bool, Error> {
@@ -444,6 +473,7 @@ impl Buckets {
             let is_provisional = is_first_of_its_name && config == defaults;
             Ok(SettingsEdit::Write(BucketSettings {
                 is_provisional,
+                authors: self.review(review, name, &defaults, &config, None)?,
                 ..BucketSettings::new(name, new_incarnation()?, config)
             }))
         };
@@ -454,6 +484,7 @@ impl Buckets {
     /// written.
     pub async fn configure(
         &self,
+        review: &Review,
         name: &str,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
@@ -461,7 +492,7 @@ impl Buckets {
         let decide = |record: &Record| {
             let bucket = Bucket::from_record(&self.store, self.owner, name, record)?
                 .ok_or(Error::UnknownBucket)?;
-            self.plan_change(&bucket, &change)
+            self.plan_change(review, &bucket, &change)
         };
         self.edit_settings(name, decide)
             .await
@@ -473,39 +504,67 @@ impl Buckets {
     /// nothing.
     pub async fn check_configure(
         &self,
+        review: &Review,
         name: &str,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
         let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        self.plan_change(&bucket, change)?;
+        self.plan_change(review, &bucket, change)?;
         Ok(())
     }
 
-    /// Fails if [`Self::configure`] would refuse the change now, also because the bucket is not
-    /// empty. A missing bucket is treated as a new one with the default settings. Writes nothing.
-    pub async fn check_configure_even_if_new(
+    /// Returns the consequences of a change, and writes nothing. Fails if [`Self::configure`] would
+    /// refuse it now, also because the bucket is not empty. A missing bucket is treated as a new
+    /// one with the default settings.
+    pub async fn preview(
         &self,
         name: &str,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Consequence>, Error> {
         self.blobs.barriers.pass().await?;
         let bucket = self.bucket(name)?.unwrap_or_else(|| Bucket {
             name: name.to_owned(),
             created: self.now(),
             config: BucketConfig::default(),
             incarnation: None,
+            authors: None,
         });
-        match self.plan_change(&bucket, change)? {
-            SettingsEdit::WriteIfEmpty(_) => self.check_empty(name).map_err(explain_mode_change),
-            SettingsEdit::Keep | SettingsEdit::Write(_) | SettingsEdit::Delete => Ok(()),
+        let review = Review::by_node();
+        if let SettingsEdit::WriteIfEmpty(_) = self.plan_change(&review, &bucket, change)? {
+            self.check_empty(name).map_err(explain_mode_change)?;
         }
+        Ok(review.accepted())
+    }
+
+    /// Has `review` accept a change of the bucket `name` from `before` to `after`. Returns the
+    /// authors of its grants afterwards, given those before.
+    fn review(
+        &self,
+        review: &Review,
+        name: &str,
+        before: &BucketConfig,
+        after: &BucketConfig,
+        authors: Option<&Encrypted<Authors>>,
+    ) -> Result<Option<Encrypted<Authors>>, Error> {
+        let owner = self.owner_settings()?;
+        let encryption = &self.blobs.encryption;
+        let consequences = changes_of_bucket(encryption, &owner, name, before, after);
+        self.blobs.accept(review, consequences)?;
+
+        let before = encryption.facts_of_bucket(&owner, name, before);
+        let after = encryption.facts_of_bucket(&owner, name, after);
+        let blob = self.id(name, "");
+        Ok(self
+            .blobs
+            .sign_facts(blob, authors, &review.author, &before, &after))
     }
 
     /// Applies `change` to a copy of the bucket's settings, checks the result, and returns the edit
     /// that would store it.
     fn plan_change(
         &self,
+        review: &Review,
         bucket: &Bucket,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<SettingsEdit, Error> {
@@ -522,18 +581,29 @@ impl Buckets {
             let why = "This node is open and allows everything, so it cannot enforce a Deny.";
             return Err(Error::BucketState(why.to_owned()));
         }
-        access_logs::check_settings(&self.owner_settings()?, name, &config)?;
+        let mut owner = self.owner_settings()?;
+        self.end_logs_of_removed(&mut owner)?;
+        access_logs::check_settings(&owner, name, &config)?;
+        check_use(
+            &self.blobs.authorizer,
+            &review.author,
+            &owner,
+            bucket,
+            &config,
+        )?;
 
         let becomes_strong = bucket.config.is_eventual && !config.is_eventual;
         let incarnation = match bucket.incarnation {
             Some(incarnation) => incarnation,
             None => new_incarnation()?,
         };
-        let settings = BucketSettings {
+        let mut settings = BucketSettings {
             created: Some(bucket.created),
             ..BucketSettings::new(name, incarnation, config)
         };
         settings.validate().map_err(explain_invalid_settings)?;
+        let authors = bucket.authors.as_ref();
+        settings.authors = self.review(review, name, &bucket.config, &settings.config, authors)?;
 
         if becomes_strong {
             Ok(SettingsEdit::WriteIfEmpty(settings))
@@ -544,29 +614,31 @@ impl Buckets {
 
     /// Removes an empty bucket that no site and no access log needs. Its settings are removed too,
     /// so unless they are the defaults, the author needs the admin right.
-    pub async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
+    async fn remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
         let decide = |record: &Record| {
             let bucket = Bucket::from_record(&self.store, self.owner, name, record)?
                 .ok_or(Error::UnknownBucket)?;
-            // The site is checked first, because the error for a bucket with objects advises
-            // deleting them, which would destroy the site.
-            check_no_site(&bucket)?;
-            self.check_empty(name)?;
-            self.check_loss_of_settings(author, &bucket)?;
+            self.check_remove(author, &bucket, true)?;
             Ok(SettingsEdit::Delete)
         };
-        self.blobs.barriers.pass().await?;
         self.edit_settings(name, decide).await?;
         Ok(())
     }
 
-    /// Fails if [`Self::remove`] would refuse the bucket even after its objects were deleted.
-    /// Writes nothing.
-    pub async fn check_remove(&self, author: &Principal, name: &str) -> Result<(), Error> {
-        self.blobs.barriers.pass().await?;
-        let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        check_no_site(&bucket)?;
-        self.check_loss_of_settings(author, &bucket)
+    /// Fails if `bucket` cannot be removed. Its objects count only if it `must_be_empty`.
+    fn check_remove(
+        &self,
+        author: &Principal,
+        bucket: &Bucket,
+        must_be_empty: bool,
+    ) -> Result<(), Error> {
+        // The site is checked first, because the error for a bucket with objects advises deleting
+        // them, which would destroy the site.
+        check_no_site(bucket)?;
+        if must_be_empty {
+            self.check_empty(&bucket.name)?;
+        }
+        self.check_loss_of_settings(author, bucket)
     }
 
     /// Checks that the bucket's settings may be removed with it. Any but the default settings need
@@ -581,7 +653,9 @@ impl Buckets {
         if bucket.config != defaults && !is_admin {
             return Err(Denial::HasSettings.into());
         }
-        access_logs::check_settings(&self.owner_settings()?, &bucket.name, &defaults)
+        let mut owner = self.owner_settings()?;
+        self.end_logs_of_removed(&mut owner)?;
+        access_logs::check_settings(&owner, &bucket.name, &defaults)
     }
 
     /// Reads the owner's settings that belong to no bucket from the local store.

@@ -14,13 +14,14 @@ use gossip_cdn_protocol::log::message::MAX_BODY;
 use gossip_cdn_protocol::model::blocks::MAX_BLOCKS;
 use gossip_cdn_protocol::model::error::Rejection;
 use gossip_cdn_protocol::model::grant::ledger::{
-    LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_REVOKED_TO_ISSUE,
+    LedgerError, MAX_COUNTING, MAX_CURRENT, MAX_INVITATIONS, MAX_REVOKED_TO_ISSUE,
 };
 use gossip_cdn_protocol::model::ids::NameError;
 use gossip_cdn_protocol::model::layout::{LayoutError, NoPlace};
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::{ContentHash, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
+use gossip_cdn_schema::access::consequences::Unconfirmed;
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::write_queue::Shed;
@@ -70,6 +71,8 @@ pub enum Error {
     BucketState(String),
     /// The state of the node does not allow the request. Has the code of the error, and a sentence.
     Conflict(&'static str, String),
+    /// A change has consequences that its request neither names nor confirms.
+    NeedsConsent(Box<Unconfirmed>),
     /// A precondition failed. Has the hash of the current payload, if there is one.
     Precondition(Option<ContentHash>),
     /// The body does not match the checksum of that name.
@@ -304,6 +307,7 @@ impl Error {
             ),
             Self::BucketState(why) => (ErrorKind::BucketState, "bucket-state", why.clone()),
             Self::Conflict(code, why) => (ErrorKind::Conflict, *code, why.clone()),
+            Self::NeedsConsent(list) => (ErrorKind::Conflict, "unconfirmed", list.explain()),
             Self::Precondition(current) => (
                 ErrorKind::Precondition(*current),
                 "precondition",
@@ -643,6 +647,19 @@ impl From<LedgerError> for Error {
                 "too-many-links",
                 "Too many unexpired links are already revoked. Ask an administrator to revoke \
                  this link, or the key that created it."
+                    .to_owned(),
+            ),
+            LedgerError::TooManyInvitations => Self::Conflict(
+                "too-many-invitations",
+                format!(
+                    "There are {MAX_INVITATIONS} unexpired invitations. `gossip-cdn access` lists \
+                     them, and `gossip-cdn member uninvite` revokes one."
+                ),
+            ),
+            LedgerError::Rotated => Self::Conflict(
+                "key-rotated",
+                "This key has a successor already, which `gossip-cdn key ls` shows. Rotate that \
+                 one."
                     .to_owned(),
             ),
             LedgerError::EndedSecret => Self::Conflict(

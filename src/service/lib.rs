@@ -5,6 +5,8 @@
 //! so that no API can bypass a rule.
 //!
 //! - [`auth`]: authentication and authorization.
+//! - [`consequences`]: what a change of settings exposes, deletes and ends; who can reach what.
+//! - [`audit`]: the trail of changes, sign-ins and deletes.
 //! - [`quota`]: limits on what a bucket may hold and a key may write.
 //! - [`barriers`]: when a read must first bring the local store up to date.
 //! - [`read`]: finding a version and its bytes.
@@ -28,11 +30,13 @@
 //! - [`backup`]: a consistent copy of the running node.
 
 pub mod admin;
+pub mod audit;
 pub mod auth;
 pub mod backup;
 pub mod barriers;
 pub mod blobs;
 pub mod buckets;
+pub mod consequences;
 pub mod encryption;
 mod error;
 pub mod health;
@@ -160,7 +164,7 @@ impl Service {
         settings: Settings,
         tasks: Tasks,
     ) -> impl Fn() -> Self + Clone + Send {
-        let blobs = Blobs::new(store.clone(), driver.clone(), tasks, settings.limits);
+        let blobs = Blobs::new(store.clone(), driver.clone(), tasks, &settings);
         let buckets = Buckets::new(store.clone(), blobs.clone());
         let checker = FileChecker {
             store: store.clone(),

@@ -132,6 +132,9 @@ impl Service {
         if matches!(identity, Identity::Everybody) {
             return (Client::Everybody, None);
         }
+        if let Identity::Issued(key) = identity {
+            self.note_use(key.id);
+        }
         let Some(number) = identity.number() else {
             return (Client::at(address), None);
         };
@@ -151,19 +154,6 @@ impl Service {
     /// Returns the id by which operators know a key or a subject. Returns `None` for any other
     /// identity, and for an admin or root key that this node does not have.
     pub fn public_id_of(&self, identity: &Identity) -> Option<String> {
-        let settings = &self.settings;
-        match identity {
-            Identity::Admin | Identity::AdminSession => {
-                Some(settings.admin_key.as_ref()?.id.clone())
-            }
-            Identity::Root => Some(settings.root_key.as_ref()?.id.clone()),
-            Identity::Issued(key) => Some(key.public_id()),
-            // A provider chooses the subject, and this goes into logs.
-            Identity::Subject(subject) => Some(subject.name.escape_debug().to_string()),
-            Identity::Anonymous
-            | Identity::Everybody
-            | Identity::Link(_)
-            | Identity::Rejected(_) => None,
-        }
+        self.blobs.trail.id_of(identity)
     }
 }

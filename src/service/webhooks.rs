@@ -10,14 +10,21 @@ use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::bucket::events::{EventRule, is_webhook_name};
 use gossip_cdn_protocol::model::grant::Secret;
+use gossip_cdn_protocol::model::grant::policy::Action;
+use gossip_cdn_protocol::model::object::is_bucket_name;
 use gossip_cdn_protocol::model::owner::system::{Endpoint, OwnerSettings, QUEUE_START, Webhook};
 use gossip_cdn_schema::setup::webhooks::{WebhookRequest, WebhookResponse};
 
 pub use self::delivery::deliver_events;
 pub use self::message::WebhookMessage;
+use crate::auth::{Authorizer, Principal, Resource};
+use crate::buckets::{Bucket, BucketConfig};
+use crate::consequences::Review;
 use crate::{Error, Service};
 
 const MAX_WEBHOOKS: usize = 64;
+/// The most buckets that one webhook names.
+const MAX_BUCKETS: usize = 100;
 /// The maximum length of a URL, and of a token, in bytes.
 const MAX_TEXT: usize = 2048;
 /// How many events may wait by default: a few hundred megabytes on each node.
@@ -68,6 +75,10 @@ impl Service {
         let old_limit = old.map(|old| old.max_waiting);
         let webhook = Webhook {
             endpoint: self.encryption.store_endpoint(&endpoint)?,
+            buckets: match &request.buckets {
+                Some(buckets) => buckets.iter().cloned().collect(),
+                None => old.map(|old| old.buckets.clone()).unwrap_or_default(),
+            },
             max_waiting: request.max_waiting.or(old_limit).unwrap_or(MAX_WAITING),
             dropped: old.map_or(0, |old| old.dropped),
             error: old.and_then(|old| old.error.clone()),
@@ -77,8 +88,8 @@ impl Service {
     }
 
     /// Removes a webhook, unless a bucket uses it. The events that wait for it are dropped.
-    pub async fn remove_webhook(&self, name: &str) -> Result<(), Error> {
-        self.change_owner_settings(|settings| {
+    pub async fn remove_webhook(&self, review: &Review, name: &str) -> Result<(), Error> {
+        self.change_owner_settings(review, |settings| {
             self.check_webhook_unused(name)?;
             settings
                 .webhooks
@@ -112,7 +123,7 @@ impl Service {
 
     /// Applies `change` to a webhook in the owner's settings, and stores them.
     async fn change_webhook(&self, name: &str, change: impl Fn(&mut Webhook)) -> Result<(), Error> {
-        self.change_owner_settings(|settings| {
+        self.change_owner_settings(&Review::by_node(), |settings| {
             let webhook = settings
                 .webhooks
                 .get_mut(name)
@@ -163,6 +174,36 @@ pub fn check_rules(settings: &OwnerSettings, rules: &[EventRule]) -> Result<(), 
     Ok(())
 }
 
+/// Checks that `author` may give `bucket` the event rules in `after`. A receiver that refuses one
+/// bucket's events holds up those of all others, so a bucket's own admin can only use a webhook
+/// that names the bucket, or that it uses already.
+pub(crate) fn check_use(
+    authorizer: &Authorizer,
+    author: &Principal,
+    owner: &OwnerSettings,
+    bucket: &Bucket,
+    after: &BucketConfig,
+) -> Result<(), Error> {
+    for name in after.events.iter().map(EventRule::webhook_name) {
+        let is_used = bucket
+            .config
+            .events
+            .iter()
+            .any(|it| it.webhook_name() == name);
+        let webhook = owner.webhooks.get(name);
+        let is_named = webhook.is_some_and(|webhook| webhook.buckets.contains(&bucket.name));
+        if !is_used && !is_named && !authorizer.permits(author, Action::Admin, Resource::Node)? {
+            let why = format!(
+                "The webhook {name} is not for this bucket. An admin of the network can allow it \
+                 with `gossip-cdn bucket webhook set {name} URL --bucket {}`.",
+                bucket.name
+            );
+            return Err(Error::Forbidden("foreign-webhook", why));
+        }
+    }
+    Ok(())
+}
+
 /// Checks the name and the fields of a webhook. The error is the message for the client.
 fn validate(name: &str, request: &WebhookRequest) -> Result<(), String> {
     if !is_webhook_name(name) {
@@ -188,6 +229,12 @@ fn validate(name: &str, request: &WebhookRequest) -> Result<(), String> {
     {
         return Err(format!(
             "The secret of a webhook must be {SECRET_PREFIX} followed by 24 to 64 bytes in base64."
+        ));
+    }
+    let buckets = request.buckets.as_deref().unwrap_or_default();
+    if buckets.len() > MAX_BUCKETS || !buckets.iter().all(|name| is_bucket_name(name)) {
+        return Err(format!(
+            "A webhook can name up to {MAX_BUCKETS} buckets, without wildcards."
         ));
     }
     if request.max_waiting == Some(0) {

@@ -6,11 +6,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 /// The settings whose values are printed. Any other may be secret, or too long.
-const PRINTED: &str = "audience bytes claims compression consistency days domains encryption \
-                       files format ignore_acls issuer listable lock max_bytes max_objects \
-                       max_retention_days max_waiting may name name_servers networks policies \
-                       preset provider public public_uploads redirect_from tags to trash until \
-                       versioning";
+const PRINTED: &str = "audience buckets bytes claims compression consistency days domains \
+                       encryption files format ignore_acls issuer listable lock max_bytes \
+                       max_objects max_retention_days max_waiting may name name_servers networks \
+                       policies preset provider public public_uploads redirect_from tags to trash \
+                       until versioning";
 
 /// The lines that describe the changes of a plan, one for each changed entry.
 #[derive(Default)]

@@ -6,6 +6,7 @@ use gossip_cdn_protocol::model::grant::identity::{Identities, Provider};
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_schema::setup::{RoleSetup, Setup};
 use gossip_cdn_service::auth::{check_identities, set_policy, set_role};
+use gossip_cdn_service::consequences::{compare, identity_facts};
 use gossip_cdn_service::{Error, Service};
 
 use crate::{Plan, in_entry};
@@ -62,6 +63,8 @@ impl Plan<'_> {
         self.prune_policies(&mut after);
         check_identities(&after)?;
         self.changes_identities = after != *before;
+        let consequences = compare(&identity_facts(&before), &identity_facts(&after));
+        self.consequences.extend(consequences);
 
         let old = describe(self.service, &before)?;
         let new = describe(self.service, &after)?;

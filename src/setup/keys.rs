@@ -9,6 +9,7 @@ use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::setup::KeySetup;
 use gossip_cdn_schema::time::{parse_rfc3339, rfc3339};
 use gossip_cdn_service::auth::{ChosenKey, KeyRequest, check_policy_names};
+use gossip_cdn_service::consequences::key_fact;
 use gossip_cdn_service::{Error, Service};
 
 use crate::buckets::parse_size;
@@ -59,8 +60,14 @@ impl Plan<'_> {
                 .map_err(|error| in_entry("key", id, error))?;
         }
         for (id, entry) in self.setup.keys.clone() {
-            self.plan_key(&id, entry, existing_keys.remove(&id), identities)
+            let existing = existing_keys.remove(&id);
+            let old_key = existing.as_ref().map(|existing| existing.key.clone());
+            let is_issued = self
+                .plan_key(&id, entry, existing, identities)
                 .map_err(|error| in_entry("key", &id, error))?;
+            if is_issued && let Some(replaced) = old_key {
+                self.plan_end_of(&replaced).await?;
+            }
         }
 
         // The keys that remain are not in the setup.
@@ -68,8 +75,18 @@ impl Plan<'_> {
             for (id, ExistingKey { key, .. }) in existing_keys {
                 self.difference.add("key", &id, Some(describe(&key)), None);
                 self.revoked_keys.push(id);
+                self.plan_end_of(&key).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Notes that `key` ends, and its links with it.
+    async fn plan_end_of(&mut self, key: &IssuedKey) -> Result<(), Error> {
+        let links = self.service.side_effects_of_revoking(key.id).await?;
+        self.consequences.extend(links);
+        self.consequences
+            .extend(key_fact(&key.public_id(), &key.scope).ends());
         Ok(())
     }
 
@@ -109,13 +126,14 @@ impl Plan<'_> {
     }
 
     /// Plans to issue the key `id`, unless the `existing` key with that id already matches `entry`.
+    /// Returns whether it is issued.
     fn plan_key(
         &mut self,
         id: &str,
         mut entry: KeySetup,
         existing: Option<ExistingKey>,
         identities: &Identities,
-    ) -> Result<(), Error> {
+    ) -> Result<bool, Error> {
         // An entry without a secret keeps the current one. Its other optional settings are kept
         // only without pruning.
         let before = existing.as_ref().map(|ExistingKey { key, .. }| KeySetup {
@@ -147,7 +165,7 @@ impl Plan<'_> {
                 ));
             }
             if request.is_met_by(&key) {
-                return Ok(());
+                return Ok(false);
             }
             if key.chosen_id.is_none() {
                 return Err(invalid(
@@ -158,8 +176,10 @@ impl Plan<'_> {
 
         self.service.check_key_request(&request)?;
         self.difference.add("key", id, before, Some(entry));
+        self.consequences
+            .extend(key_fact(id, &request.scope).begins());
         self.new_keys.push(request);
-        Ok(())
+        Ok(true)
     }
 }
 

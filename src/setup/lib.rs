@@ -29,8 +29,10 @@ use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_schema::setup::webhooks::WebhookRequest;
 use gossip_cdn_schema::site::admin::HostsChange;
 use gossip_cdn_service::admin::access_logs::prepare_target;
+use gossip_cdn_service::audit::AuditEntry;
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 use gossip_cdn_service::buckets::BucketConfig;
+use gossip_cdn_service::consequences::{Consequence, Naming, Review, compare};
 use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::webhooks::{MAX_WAITING, check_rules};
 use gossip_cdn_service::{Error, ErrorKind, Service};
@@ -55,6 +57,8 @@ pub struct Plan<'a> {
     /// Whether the plan removes what the setup leaves out.
     prunes: bool,
     difference: Difference,
+    /// What all the changes expose, delete and end.
+    consequences: Vec<Consequence>,
     /// The buckets to create or to change.
     buckets: Vec<String>,
     /// Whether a policy, a role or a provider changes.
@@ -120,7 +124,8 @@ fn may_contain_token(url: &str) -> bool {
 /// Applies a setup without pruning, unless the network has applied it before. Returns the lines
 /// that describe the changes.
 ///
-/// The setup comes from the node's configuration, so it has the rights of the admin key.
+/// The setup comes from the node's configuration, so it has the rights of the admin key. It has
+/// nobody to ask, and so is refused if it needs a confirmation.
 pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>, Error> {
     let fingerprint = fingerprint_of(setup).await?;
     // If this node knows that the setup was applied, it needs no other node.
@@ -137,7 +142,18 @@ pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>,
 
     let prunes = false;
     let plan = Plan::new(service, &Principal::ADMIN, setup.clone(), prunes).await?;
-    plan.apply().await
+    let review = Review::new(Principal::ADMIN, Naming::File, None);
+    let changes = plan.apply(&review).await?;
+    if !changes.is_empty() {
+        let entry = AuditEntry {
+            action: "apply the node's setup file".to_owned(),
+            detail: changes.join("; "),
+            consequences: review.accepted(),
+            ..AuditEntry::default()
+        };
+        service.record_own(entry).await;
+    }
+    Ok(changes)
 }
 
 /// Returns whether this node knows that the setup with `fingerprint` was applied.
@@ -188,6 +204,7 @@ fn describe_webhook(service: &Service, webhook: &Webhook) -> Result<WebhookReque
         token: endpoint.bearer,
         secret: Some(endpoint.secret),
         max_waiting: (!has_default_limit).then_some(webhook.max_waiting),
+        buckets: (!webhook.buckets.is_empty()).then(|| Vec::from_iter(webhook.buckets.clone())),
     })
 }
 
@@ -237,6 +254,7 @@ impl<'a> Plan<'a> {
             setup,
             prunes,
             difference: Difference::default(),
+            consequences: Vec::new(),
             buckets: Vec::new(),
             changes_identities: false,
             new_keys: Vec::new(),
@@ -248,6 +266,10 @@ impl<'a> Plan<'a> {
         sites::prepare(service, author, &settings.hosts, &mut plan.setup.sites).await?;
         plan.plan_buckets(&settings).await?;
         let identities = plan.plan_identities()?;
+        if plan.changes_identities {
+            let links = service.side_effects_of_roles(&identities).await?;
+            plan.consequences.extend(links);
+        }
         plan.plan_keys(&identities).await?;
         Ok(plan)
     }
@@ -257,43 +279,54 @@ impl<'a> Plan<'a> {
         self.difference.lines
     }
 
-    /// Makes the changes, and returns the lines that describe them.
-    pub fn apply(self) -> LocalBoxFuture<'a, Result<Vec<String>, Error>> {
-        Box::pin(self.apply_unboxed())
+    /// Returns what the changes expose, delete and end.
+    pub fn consequences(&self) -> Vec<Consequence> {
+        BTreeSet::from_iter(self.consequences.clone())
+            .into_iter()
+            .collect()
+    }
+
+    /// Makes the changes if `review` accepts their consequences, and returns the lines that
+    /// describe them.
+    pub fn apply(self, review: &'a Review) -> LocalBoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(self.apply_unboxed(review))
     }
 
     /// Carries out the plan, and returns the lines that describe the changes. Additions come before
     /// removals, so that no bucket refers to a missing webhook.
-    async fn apply_unboxed(mut self) -> Result<Vec<String>, Error> {
+    async fn apply_unboxed(mut self, review: &Review) -> Result<Vec<String>, Error> {
         let service = self.service;
+        service.accept(review, self.consequences())?;
+        // The steps have intermediate states that nobody needs to confirm.
+        let review = &Review::unasked(&review.author);
         service
-            .change_owner_settings(|settings| self.change_settings(settings))
+            .change_owner_settings(review, |settings| self.change_settings(settings))
             .await?;
         for name in &self.buckets {
-            self.apply_bucket(name).await?;
+            self.apply_bucket(review, name).await?;
         }
         service.refresh_sites()?;
         if self.changes_identities {
             service
-                .change_identities(|all| self.set_identities(all))
+                .change_identities(review, |all| self.set_identities(all))
                 .await?;
         }
         for request in std::mem::take(&mut self.new_keys) {
-            service.issue_key(request).await?;
+            service.issue_key(review, request).await?;
         }
 
         for name in &self.removed_webhooks {
-            service.remove_webhook(name).await?;
+            service.remove_webhook(review, name).await?;
         }
         for id in &self.revoked_keys {
-            service.revoke_key(id.clone()).await?;
+            service.revoke_key(review, id.clone()).await?;
         }
         if self.changes_identities && self.prunes {
             let prune = |all: &mut _| {
                 self.prune_policies(all);
                 Ok(())
             };
-            service.change_identities(prune).await?;
+            service.change_identities(review, prune).await?;
         }
 
         // The fingerprint comes last, so that an interrupted attempt does not count as applied.
@@ -301,12 +334,12 @@ impl<'a> Plan<'a> {
             remember_applied(&mut settings.applied, self.fingerprint);
             Ok(())
         };
-        service.change_owner_settings(remember).await?;
+        service.change_owner_settings(review, remember).await?;
         Ok(self.changes())
     }
 
     /// Creates the bucket `name` with its planned settings, or changes its settings if it exists.
-    async fn apply_bucket(&self, name: &str) -> Result<(), Error> {
+    async fn apply_bucket(&self, review: &Review, name: &str) -> Result<(), Error> {
         let buckets = &self.service.buckets;
         if buckets.bucket(name)?.is_none() {
             // The bucket gets its settings as it is created, so that no write finds it without its
@@ -314,13 +347,13 @@ impl<'a> Plan<'a> {
             let mut initial = BucketConfig::default();
             self.configure(name, &mut initial)?;
             let set_initial = |config: &mut BucketConfig| config.clone_from(&initial);
-            let is_new = buckets.make(&Principal::ADMIN, name, set_initial).await?;
+            let is_new = buckets.make(review, name, set_initial).await?;
             if is_new {
                 return Ok(());
             }
         }
         buckets
-            .configure(name, |config| self.configure(name, config))
+            .configure(review, name, |config| self.configure(name, config))
             .await?;
         Ok(())
     }
@@ -360,6 +393,9 @@ impl<'a> Plan<'a> {
                 difference.add("webhook", &name, old_entry, Some(describe(&webhook)?));
             }
         }
+        let facts_of = |settings| self.service.encryption.facts_of_owner(settings);
+        let consequences = compare(&facts_of(&before), &facts_of(&after));
+        self.consequences.extend(consequences);
         Ok(after)
     }
 
@@ -417,6 +453,9 @@ impl<'a> Plan<'a> {
     fn set_webhooks(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
         for (name, entry) in &self.setup.webhooks {
             let mut request = entry.clone();
+            if self.prunes {
+                request.buckets.get_or_insert_default();
+            }
             if request.url == HIDDEN
                 && let Some(current) = settings.webhooks.get(name)
             {
@@ -483,10 +522,12 @@ impl<'a> Plan<'a> {
             return Ok(());
         }
 
-        self.service
-            .buckets
-            .check_configure_even_if_new(name, |config| self.configure(name, config))
-            .await?;
+        let change = |config: &mut BucketConfig| self.configure(name, config);
+        let mut consequences = self.service.buckets.preview(name, change).await?;
+        if let Some(site) = self.setup.sites.get(name) {
+            consequences.extend(self.service.side_effects_of_site(name, site).await?);
+        }
+        self.consequences.extend(consequences);
 
         let old_entry = before.map(buckets::describe);
         let new_entry = buckets::describe(&after);

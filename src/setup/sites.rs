@@ -9,7 +9,7 @@ use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_sites::admission::{admit, check_keeps_passwords, check_logins, wrong_site};
+use gossip_cdn_sites::admission::{admit, check_logins, wrong_site};
 
 use crate::{HIDDEN, in_entry, invalid};
 
@@ -72,7 +72,6 @@ async fn stored_form(
     mut site: SiteSettings,
 ) -> Result<SiteSettings, Error> {
     check_logins(&site)?;
-    service.check_no_upload_link(name).await?;
     let old_site = service.site_settings(name)?.unwrap_or_default();
 
     restore_origin_secrets(&mut site, &old_site)?;
@@ -84,7 +83,6 @@ async fn stored_form(
     });
     let site = hashing.await.map_err(|_| Error::Stopped)??;
 
-    check_keeps_passwords(service, name, &site).await?;
     admit(service, author, hosts, name, &site)?;
     Ok(site)
 }

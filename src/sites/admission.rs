@@ -2,7 +2,6 @@
 
 use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteSettings};
 use gossip_cdn_protocol::model::owner::hosts::ApiHosts;
-use gossip_cdn_schema::site::Series;
 use gossip_cdn_service::auth::{Denial, Identity, Principal};
 use gossip_cdn_service::{Error, Service};
 
@@ -49,52 +48,6 @@ pub fn admit(
         service.check_domain(hosts, name, domain)?;
     }
     Ok(())
-}
-
-/// Fails if the new settings `site` would remove a password. That happens if the site stops using
-/// releases, and has no rule with a password for a path that its live release protects.
-pub async fn check_keeps_passwords(
-    service: &Service,
-    name: &str,
-    site: &SiteSettings,
-) -> Result<(), Error> {
-    if site.uses_releases() {
-        return Ok(());
-    }
-    let bucket = service.buckets.bucket(name)?;
-    let old_site = bucket.and_then(|bucket| bucket.config.site);
-    let used_releases = old_site.is_some_and(|old| old.uses_releases());
-    if !used_releases {
-        return Ok(());
-    }
-
-    let head = service
-        .site_head(name, Series::Releases)
-        .await?
-        .unwrap_or_default();
-    let Some(live_release) = head.releases.first() else {
-        return Ok(());
-    };
-    for password in &live_release.passwords {
-        if !has_password_for(site, &password.path) {
-            let why = format!(
-                "Nothing was changed: the site would no longer use its release, so {} would lose \
-                 its password. Add a rule with that path and a password, or publish a release \
-                 without the password first.",
-                password.path
-            );
-            return Err(Error::Conflict("lifts-password", why));
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether a rule of `site` requires a password for `path` under all host names.
-fn has_password_for(site: &SiteSettings, path: &str) -> bool {
-    site.rules.iter().any(|rule| {
-        let covers_path = rule.path == path || rule.path == "/*";
-        covers_path && rule.password.is_some() && rule.host.is_none()
-    })
 }
 
 /// Fails if a site has too many logins. Call this before their passwords are hashed.

@@ -8,9 +8,9 @@
 pub(super) mod digest;
 pub(super) mod encoding;
 pub(super) mod events;
+mod hidden;
 pub(super) mod indexes;
 pub(super) mod inline;
-mod links;
 pub(super) mod retained;
 pub(super) mod returned;
 pub(super) mod rows;
@@ -246,6 +246,8 @@ tables! {
     /// The keys of the listed entries in [`TRASH`] that were private, by owner, size and stamp: see
     /// [`sizes`].
     53 TRASH_SIZES: &[u8; 34] => (), "trash_sizes_v1";
+    /// The GUIDs of the batches of the audit trail.
+    54 AUDIT: &[u8; 16] => (), "audit_v1";
 }
 
 /// Visits all rows in the order of their tables and keys, except those of the `omitted` tables.

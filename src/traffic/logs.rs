@@ -18,6 +18,7 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_platform::file::replace;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, LineFormat};
 use gossip_cdn_schema::site::requests::RequestLine;
 use gossip_cdn_schema::site::traffic::Subject;
@@ -51,6 +52,8 @@ pub(crate) struct Logs {
     /// The file that holds the waiting batches between a stop and the next start.
     file: PathBuf,
     settings: RwLock<BTreeMap<String, AccessLog>>,
+    /// The incarnation of the bucket that each log is about.
+    buckets: RwLock<BTreeMap<String, Incarnation>>,
     waiting: Mutex<Waiting>,
     /// Held while batches are stored.
     storing: tokio::sync::Mutex<()>,
@@ -117,6 +120,15 @@ impl Logs {
     /// Returns the settings of the access log of `subject`, or `None` if it has no log.
     pub(crate) fn settings_of(&self, subject: &Subject) -> Option<AccessLog> {
         self.settings.read().get(subject.name()?).cloned()
+    }
+
+    /// Returns whether the bucket of the log of `subject` was removed since the settings were read.
+    pub(crate) fn has_ended(&self, service: &Service, subject: &Subject) -> bool {
+        let name = subject.name().unwrap_or_default();
+        let Some(incarnation) = self.buckets.read().get(name).copied() else {
+            return false;
+        };
+        !matches!(service.buckets.is_incarnation(name, incarnation), Ok(true))
     }
 
     /// Adds a line to the newest batch of `subject`, or starts a new batch. Returns false if there
@@ -229,7 +241,9 @@ impl Traffic {
     /// Reads the settings of the access logs. Call it before the first request.
     pub fn refresh_logs(&self, service: &Service) {
         if let Ok(settings) = service.owner_settings() {
+            // In this order, an ended log is never without its incarnation.
             *self.logs.settings.write() = settings.access_logs;
+            *self.logs.buckets.write() = settings.logged_buckets;
         }
     }
 
@@ -371,7 +385,12 @@ fn format_combined(line: &RequestLine, now: WallTime) -> String {
         None => "-".to_owned(),
     };
     let agent = quoted(line.user_agent.as_deref().unwrap_or("-"));
-    format!("{client} - - [{time}] {request} {status} {bytes} \"{referrer}\" {agent}\n")
+    let is_plain = |key: &&str| {
+        key.bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b'"')
+    };
+    let user = line.key.as_deref().filter(is_plain).unwrap_or("-");
+    format!("{client} - {user} [{time}] {request} {status} {bytes} \"{referrer}\" {agent}\n")
 }
 
 /// Formats a time as in `02/Jan/1970:00:01:01 +0000`.

@@ -73,7 +73,9 @@ impl Recorder {
         if traffic.tails.is_followed(subject) {
             traffic.tails.push(subject, &line);
         }
-        if let Some(log) = traffic.logs.settings_of(subject) {
+        if let Some(log) = traffic.logs.settings_of(subject)
+            && !traffic.logs.has_ended(service, subject)
+        {
             let was_added = traffic.logs.push(subject, &log, &line, now);
             if !was_added {
                 traffic.count_dropped(subject, now, 1);

@@ -136,6 +136,7 @@ pub(crate) fn line(
         time: rfc3339(now),
         node: node.to_owned(),
         client: finished.client,
+        key: finished.key.as_deref().map(short),
         method: short(finished.method.as_str()),
         host: short(&host_name(request.head()).unwrap_or_default()),
         path: shortened(&redacted_path, MAX_PATH).to_owned(),

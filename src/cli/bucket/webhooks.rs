@@ -45,6 +45,10 @@ pub(crate) struct SetArgs {
     /// How many events may wait before the oldest are dropped [default: 1000000]
     #[arg(long, value_name = "N")]
     max_waiting: Option<u64>,
+    /// Let the admins of this bucket send its events here, which otherwise needs an admin of the
+    /// network; can be repeated, and replaces the earlier list
+    #[arg(long = "bucket", value_name = "BUCKET")]
+    buckets: Vec<String>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -91,6 +95,7 @@ async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), CommandError> {
         token,
         secret: None,
         max_waiting: arguments.max_waiting,
+        buckets: Some(arguments.buckets).filter(|buckets| !buckets.is_empty()),
     };
 
     let client = arguments.connection.admin().await?;

@@ -17,6 +17,7 @@ use serde_json::json;
 use super::{ShowArgs, path_of, report_rollout};
 use crate::bucket::{links, make, name};
 use crate::client::{Client, with_query};
+use crate::credentials::Confirming;
 use crate::error::{CommandError, Tally};
 use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, bytes, header_row, printable, table};
@@ -58,7 +59,7 @@ pub struct PublishArgs {
     #[arg(long)]
     cloudflare_pages: bool,
     #[command(flatten)]
-    connection: Connection,
+    connection: Confirming,
 }
 
 /// Arguments of `rollback`.

@@ -1,9 +1,12 @@
 //! The routes that issue, list and revoke access keys, begin and end sessions, and tell a client
 //! which key it uses.
 
+pub(crate) mod review;
+
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::grant::ledger::LedgerEntry;
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::access::{
@@ -24,6 +27,17 @@ use crate::{NO_STORE, auth, uncached_json};
 
 /// The default length of a session: one day.
 const DEFAULT_SESSION_SECONDS: u64 = 24 * 3600;
+/// For how long a rotated key works by default: one day.
+const DEFAULT_OVERLAP_SECONDS: u64 = 24 * 3600;
+
+/// How to rotate a key.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RotationQuery {
+    /// For how many seconds the old key still works: a day by default.
+    overlap: Option<u64>,
+}
 
 /// The session to begin.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -90,18 +104,25 @@ pub(crate) async fn issue(
         bytes,
     };
 
-    let key = service.issue_key(key_request).await?;
-    note(&request, |details| {
+    let key = service
+        .issue_key(&auth::review(&request), key_request)
+        .await?;
+    Ok(respond_with_secret(&request, key))
+}
+
+/// Returns the response that gives a new key to its client, and notes the key for the audit log.
+fn respond_with_secret(request: &HttpRequest, key: IssuedKey) -> HttpResponse {
+    note(request, |details| {
         details.subject = Some(key.public_id());
         details.change = Some(key.scope.entries().join(" "));
     });
     let response = AccessKeyResponse {
         secret: Some(key.secret.reveal().to_owned()),
-        ..describe(&key, 0, Ok(()))
+        ..describe(&LedgerEntry::new(key), Ok(()))
     };
-    Ok(HttpResponse::Created()
+    HttpResponse::Created()
         .insert_header(NO_STORE)
-        .json(response))
+        .json(response)
 }
 
 /// Returns when a new key expires. The client may give a lifetime in `seconds` or an end in
@@ -151,7 +172,7 @@ pub(crate) async fn list_access_keys(
     let issued = service.issued_keys()?;
     let keys = issued
         .iter()
-        .map(|(entry, validity)| describe(&entry.key, entry.used_bytes(), *validity))
+        .map(|(entry, validity)| describe(entry, *validity))
         .collect();
     Ok(uncached_json(AccessKeysResponse { keys }))
 }
@@ -180,11 +201,49 @@ pub(crate) async fn list_access_keys(
 #[delete("/-/keys/{id}")]
 pub(crate) async fn revoke(
     _may: MayManageAccess,
+    request: HttpRequest,
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.revoke_key(id.into_inner()).await?;
+    note(&request, |details| details.subject = Some(id.clone()));
+    service
+        .revoke_key(&auth::review(&request), id.into_inner())
+        .await?;
     Ok(HttpResponse::NoContent().finish())
+}
+
+/// Issues a successor with the rights and the links of a key, and lets that key expire. This is no
+/// cure for a stolen key: revoke that.
+#[utoipa::path(
+    tag = "access",
+    params(("id" = String, Path, description = "The key's id"), RotationQuery),
+    responses(
+        (status = 201, description = "The new key, with its secret", body = AccessKeyResponse),
+        (
+            status = 404,
+            description = "This node does not know any key with that id",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 409,
+            description = "The key has a successor already, or no longer works",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
+#[post("/-/keys/{id}/rotation")]
+pub(crate) async fn rotate(
+    _may: MayManageAccess,
+    request: HttpRequest,
+    id: Path<String>,
+    query: Query<RotationQuery>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let overlap = query.overlap.unwrap_or(DEFAULT_OVERLAP_SECONDS);
+    let key = service
+        .rotate_key(&auth::review(&request), &id, overlap)
+        .await?;
+    Ok(respond_with_secret(&request, key))
 }
 
 /// Begins a session: returns a short-lived key with the rights of the one that was sent.
@@ -207,7 +266,7 @@ pub(crate) async fn begin_session(
     query: Query<SessionQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    auth::audit(&request, Action::Admin);
+    auth::audit(&request, Action::Routine);
     let host = host_name(request.head()).unwrap_or_default();
     let seconds = query.seconds.unwrap_or(DEFAULT_SESSION_SECONDS);
     let SessionKey { id, secret, until } = service
@@ -245,7 +304,7 @@ pub(crate) async fn end_session(
     request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    auth::audit(&request, Action::Admin);
+    auth::audit(&request, Action::Routine);
     service
         .end_session(&principal, &auth::key_id(&request))
         .await?;
@@ -286,15 +345,20 @@ pub(crate) async fn whoami(
 }
 
 /// Describes `key` without its secret. `used_bytes` is reported only if the key has a quota.
-fn describe(key: &IssuedKey, used_bytes: u64, validity: Result<(), Invalid>) -> AccessKeyResponse {
+fn describe(entry: &LedgerEntry, validity: Result<(), Invalid>) -> AccessKeyResponse {
+    let key = &entry.key;
     AccessKeyResponse {
+        created_by: key.author.as_ref().map(|author| author.by.clone()),
+        created: key.author.as_ref().map(|author| rfc3339(author.at)),
+        last_used: entry.last_used.map(rfc3339),
+        successor: entry.rotation.map(|it| it.successor.to_string()),
         id: key.public_id(),
         secret: None,
         name: key.name.clone(),
         may: key.scope.entries(),
-        until: (key.until != NEVER).then(|| rfc3339(key.until)),
+        until: (entry.until() != NEVER).then(|| rfc3339(entry.until())),
         bytes: key.bytes,
-        used: key.bytes.is_some().then_some(used_bytes),
+        used: key.bytes.is_some().then(|| entry.used_bytes()),
         issuer: key.issuer.to_string(),
         state: match validity {
             Ok(()) => KeyState::Valid,

@@ -9,6 +9,7 @@ use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::note;
 use gossip_cdn_service::{Error, Service};
 
+use crate::auth;
 use crate::auth::may::{MayAdmin, MayReadNode};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
@@ -68,7 +69,7 @@ pub(crate) async fn change_domain(
     JsonBody(change): JsonBody<DomainChange>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    settings::change_domain(&service, &name, &change).await?;
+    settings::change_domain(&service, &auth::review(&request), &name, &change).await?;
     note(&request, |details| {
         details.change = serde_json::to_string(&change).ok()
     });
@@ -91,10 +92,11 @@ pub(crate) async fn change_domain(
 #[delete("/-/dns/domains/{name}")]
 pub(crate) async fn remove_domain(
     _may: MayAdmin,
+    request: HttpRequest,
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    settings::remove_domain(&service, &name).await?;
+    settings::remove_domain(&service, &auth::review(&request), &name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

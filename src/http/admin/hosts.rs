@@ -7,6 +7,7 @@ use gossip_cdn_server::request::{key_of, note};
 use gossip_cdn_service::Service;
 use gossip_cdn_sites::{Rollout, Sites};
 
+use crate::auth;
 use crate::auth::may::MayAdmin;
 use crate::body::JsonBody;
 use crate::errors::HttpError;
@@ -68,7 +69,7 @@ pub(crate) async fn change_hosts(
     sites: Data<Sites>,
 ) -> Result<HttpResponse, HttpError> {
     note_own_host(&request, &service).await;
-    Box::pin(service.change_api_hosts(&change)).await?;
+    Box::pin(service.change_api_hosts(&auth::review(&request), &change)).await?;
     note(&request, |details| {
         details.change = serde_json::to_string(&change).ok()
     });

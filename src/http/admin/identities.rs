@@ -2,13 +2,14 @@
 //! setup adds roles and providers.
 
 use actix_web::web::{Data, Path, Query};
-use actix_web::{HttpResponse, delete, get, put};
+use actix_web::{HttpRequest, HttpResponse, delete, get, put};
 use gossip_cdn_schema::access::{ExplanationResponse, PolicyRequest};
 use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_service::auth::set_policy;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::auth;
 use crate::auth::may::MayManageAccess;
 use crate::body::JsonBody;
 use crate::errors::HttpError;
@@ -61,12 +62,13 @@ pub(crate) async fn list_identities(
 #[put("/-/policies/{name}")]
 pub(crate) async fn put_policy(
     _may: MayManageAccess,
+    request: HttpRequest,
     name: Path<String>,
     JsonBody(body): JsonBody<PolicyRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     service
-        .change_identities(|identities| {
+        .change_identities(&auth::review(&request), |identities| {
             let existing = identities.policies.get(name.as_str());
             if body.keep && existing.is_some_and(|policy| policy.text() != body.document) {
                 let why = format!("Another policy has the name {name}.");
@@ -94,10 +96,13 @@ pub(crate) async fn put_policy(
 #[delete("/-/policies/{name}")]
 pub(crate) async fn remove_policy(
     _may: MayManageAccess,
+    request: HttpRequest,
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.remove_policy(&name).await?;
+    service
+        .remove_policy(&auth::review(&request), &name)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -110,10 +115,11 @@ pub(crate) async fn remove_policy(
 #[delete("/-/roles/{name}")]
 pub(crate) async fn remove_role(
     _may: MayManageAccess,
+    request: HttpRequest,
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.remove_role(&name).await?;
+    service.remove_role(&auth::review(&request), &name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -129,10 +135,13 @@ pub(crate) async fn remove_role(
 #[delete("/-/providers/{name}")]
 pub(crate) async fn remove_provider(
     _may: MayManageAccess,
+    request: HttpRequest,
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.remove_provider(&name).await?;
+    service
+        .remove_provider(&auth::review(&request), &name)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

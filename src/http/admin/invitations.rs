@@ -4,13 +4,15 @@
 //! These routes work only on a node that has its owner's key.
 
 use actix_web::web::{Data, Path, Query};
-use actix_web::{HttpResponse, post};
+use actix_web::{HttpRequest, HttpResponse, delete, post};
 use gossip_cdn_schema::members::{InvitationResponse, NetworkSettings};
+use gossip_cdn_server::request::note;
 use gossip_cdn_service::admin::InvitationRequest;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
-use crate::auth::may::{MayAdmin, Membership, NewInvitation, OwnerKeyExport};
+use crate::auth;
+use crate::auth::may::{MayAdmin, MayManageAccess, Membership, NewInvitation, OwnerKeyExport};
 use crate::errors::HttpError;
 use crate::{NO_STORE, uncached_json};
 
@@ -60,6 +62,7 @@ pub(crate) struct InvitationQuery {
 #[post("/-/invitations")]
 pub(crate) async fn invite(
     _may: MayAdmin<NewInvitation>,
+    request: HttpRequest,
     query: Query<InvitationQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -75,15 +78,44 @@ pub(crate) async fn invite(
         return Err(Error::Invalid("bad-invitation", why.to_owned()).into());
     }
     let invitation = service
-        .invite(InvitationRequest {
-            nodes,
-            seconds,
-            guest: owner,
-        })
+        .invite(
+            &auth::principal(&request),
+            InvitationRequest {
+                nodes,
+                seconds,
+                guest: owner,
+            },
+        )
         .await?;
+    note(&request, |details| {
+        details.subject = Some(invitation.id.clone())
+    });
     Ok(HttpResponse::Created()
         .insert_header(NO_STORE)
         .json(invitation))
+}
+
+/// Revokes an invitation. The nodes that have joined with it stay.
+#[utoipa::path(
+    tag = "node",
+    params(("id" = String, Path, description = "The invitation's id")),
+    responses(
+        (status = 204, description = "The invitation was revoked"),
+        (
+            status = 404,
+            description = "There is no such invitation",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
+#[delete("/-/invitations/{id}")]
+pub(crate) async fn revoke_invitation(
+    _may: MayManageAccess,
+    id: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    service.revoke_invitation(id.parse()?).await?;
+    Ok(HttpResponse::NoContent().finish())
 }
 
 /// Permanently expels a node from this closed network.

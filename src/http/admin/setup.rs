@@ -5,13 +5,14 @@ use actix_web::{HttpRequest, HttpResponse, get, put};
 use gossip_cdn_schema::setup::{AppliedResponse, Setup};
 use gossip_cdn_server::request::note;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::consequences::Naming;
 use gossip_cdn_setup::Plan;
 use serde::Deserialize;
 
 use crate::auth::may::MayManageAccess;
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-use crate::uncached_json;
+use crate::{auth, uncached_json};
 
 /// How to apply a setup.
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
@@ -47,6 +48,11 @@ pub(crate) async fn export(
     responses(
         (status = 200, description = "The changes", body = AppliedResponse),
         (
+            status = 409,
+            description = "The setup ends something that it does not name, and nothing was changed",
+            content_type = "application/problem+json",
+        ),
+        (
             status = 400,
             description = "An entry is wrong, and nothing was changed",
             content_type = "application/problem+json",
@@ -62,20 +68,25 @@ pub(crate) async fn apply(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     super::hosts::note_own_host(&request, &service).await;
-    let plan = Plan::new(
-        &service,
-        &crate::auth::principal(&request),
-        setup,
-        query.prune,
-    )
-    .await?;
+    let plan = Plan::new(&service, &auth::principal(&request), setup, query.prune).await?;
+    let consequences = plan.consequences();
     let changes = if query.dry_run {
+        auth::note_routine(&request);
         plan.changes()
     } else {
-        plan.apply().await?
+        let naming = if query.prune {
+            Naming::PruningFile
+        } else {
+            Naming::File
+        };
+        let review = auth::review_naming(&request, naming);
+        plan.apply(&review).await?
     };
     // The audit log lists only changes that were really made.
     let logged_change = (!query.dry_run).then(|| changes.join("; "));
     note(&request, |details| details.change = logged_change);
-    Ok(uncached_json(AppliedResponse { changes }))
+    Ok(uncached_json(AppliedResponse {
+        changes,
+        consequences,
+    }))
 }

@@ -17,10 +17,9 @@ use gossip_cdn_schema::site::{Series, split_url};
 use gossip_cdn_server::body::Body;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
+use gossip_cdn_service::consequences::Naming;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_sites::admission::{
-    admit, check_keeps_passwords, check_logins, needs_lock, wrong_site,
-};
+use gossip_cdn_sites::admission::{admit, check_logins, needs_lock, wrong_site};
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
 
@@ -196,11 +195,7 @@ pub(crate) async fn put_site(
 ) -> Result<HttpResponse, HttpError> {
     let name = name_for_admin(site, &request)?;
     let settings = read_site(&request, body).await?;
-    let service = auth::service_of(&request)?;
-    service.catch_up_on_sites().await?;
-    check_keeps_passwords(service, &name, &settings).await?;
-
-    update_site(&request, &name, Mode::Save, |current| {
+    update_site(&request, &name, Mode::Save, Naming::File, |current| {
         if query.new && current.is_some() {
             let detail = format!("The site {name} exists. Change it with `gossip-cdn site apply`.");
             return Err(Error::Conflict("site-exists", detail));
@@ -244,7 +239,7 @@ pub(crate) async fn change_site(
         Mode::Save
     };
     let encryption = &auth::service_of(&request)?.encryption;
-    update_site(&request, &name, mode, |current| {
+    update_site(&request, &name, mode, Naming::Settings, |current| {
         let settings = match current {
             Some(stored) => encryption.open_site(&name, stored)?,
             None => SiteSettings::default(),
@@ -277,10 +272,16 @@ pub(crate) async fn remove_site(
     request: HttpRequest,
 ) -> Result<HttpResponse, HttpError> {
     let name = name_for_admin(site, &request)?;
-    update_site(&request, &name, Mode::Save, |current| match current {
-        Some(_) => Ok(None),
-        None => Err(no_site(&name)),
-    })
+    update_site(
+        &request,
+        &name,
+        Mode::Save,
+        Naming::Everything,
+        |current| match current {
+            Some(_) => Ok(None),
+            None => Err(no_site(&name)),
+        },
+    )
     .await
 }
 
@@ -501,6 +502,7 @@ async fn update_site(
     request: &HttpRequest,
     name: &str,
     mode: Mode,
+    naming: Naming,
     change: impl Fn(Option<&StoredSite>) -> Result<Option<SiteSettings>, Error>,
 ) -> Result<HttpResponse, HttpError> {
     let service = auth::service_of(request)?;
@@ -522,18 +524,20 @@ async fn update_site(
     service.catch_up_on_sites().await?;
 
     // Validate first, so that an invalid change does not leave a new bucket behind.
-    service
-        .buckets
-        .check_configure_even_if_new(name, configure)
-        .await?;
-    // A site's bucket accepts no uploads by links, so a new site would break such a link.
-    service.check_no_upload_link(name).await?;
+    let mut consequences = service.buckets.preview(name, configure).await?;
+    let bucket = service.buckets.bucket(name)?;
+    if let Some(site) = change(bucket.and_then(|bucket| bucket.config.site).as_ref())? {
+        consequences.extend(Box::pin(service.side_effects_of_site(name, &site)).await?);
+    }
+    let review = auth::review_naming(request, naming);
+    service.accept(&review, consequences)?;
     if mode == Mode::DryRun {
+        auth::note_routine(request);
         return Ok(HttpResponse::Ok().json(RolloutResponse::default()));
     }
 
     service.buckets.make_if_unknown(&principal, name).await?;
-    service.buckets.configure(name, configure).await?;
+    service.buckets.configure(&review, name, configure).await?;
 
     let all_sites = request
         .app_data::<Data<Sites>>()

@@ -147,7 +147,7 @@ pub(crate) async fn put_access_log(
 ) -> Result<HttpResponse, HttpError> {
     auth::check(&request, Action::Admin, Resource::Bucket(&log.to))?;
     let (traffic, service, _) = state_of(&request).await?;
-    Box::pin(service.set_access_log(&auth::principal(&request), &name, &log)).await?;
+    Box::pin(service.set_access_log(&auth::review(&request), &name, &log)).await?;
     traffic.refresh_logs(&service);
     note(&request, |details| {
         details.change = serde_json::to_string(&log).ok()
@@ -171,9 +171,12 @@ pub(crate) async fn put_access_log(
 #[delete("/-/access-logs/{bucket}")]
 pub(crate) async fn remove_access_log(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
+    request: HttpRequest,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.remove_access_log(&name).await?;
+    service
+        .remove_access_log(&auth::review(&request), &name)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

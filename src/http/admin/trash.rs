@@ -13,6 +13,7 @@ use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::Service;
 use serde::Deserialize;
 
+use crate::auth;
 use crate::auth::may::MayAdmin;
 use crate::auth::principal;
 use crate::blobs::headers::media_type;
@@ -261,10 +262,11 @@ pub(crate) async fn empty_trash(
 #[put("/-/trash/settings")]
 pub(crate) async fn set_trash_period(
     _may: MayAdmin,
+    request: HttpRequest,
     body: JsonBody<TrashSettings>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Box::pin(service.set_trash_period(body.0.period.parse()?)).await?;
+    Box::pin(service.set_trash_period(&auth::review(&request), body.0.period.parse()?)).await?;
     let period = service.trash_period()?.to_string();
     Ok(uncached_json(TrashSettings { period }))
 }

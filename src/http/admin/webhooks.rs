@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::web::{Data, Path};
-use actix_web::{HttpResponse, delete, get, put};
+use actix_web::{HttpRequest, HttpResponse, delete, get, put};
 use gossip_cdn_protocol::model::bucket::events::arn_of;
 use gossip_cdn_schema::setup::webhooks::{
     StoredWebhookResponse, WebhookRequest, WebhookResponse, WebhooksResponse,
@@ -12,6 +12,7 @@ use gossip_cdn_server::exposition::Samples;
 use gossip_cdn_service::Service;
 use prometheus_client::registry::Registry;
 
+use crate::auth;
 use crate::auth::may::{MayAdmin, MayReadNode};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
@@ -49,12 +50,15 @@ pub(crate) async fn list_webhooks(
 #[put("/-/webhooks/{name}")]
 pub(crate) async fn put_webhook(
     _may: MayAdmin,
+    request: HttpRequest,
     name: Path<String>,
-    JsonBody(request): JsonBody<WebhookRequest>,
+    JsonBody(body): JsonBody<WebhookRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let endpoint = service
-        .change_owner_settings(|settings| service.set_webhook(settings, &name, &request))
+        .change_owner_settings(&auth::review(&request), |settings| {
+            service.set_webhook(settings, &name, &body)
+        })
         .await?;
     let stored = StoredWebhookResponse {
         arn: arn_of(&name),
@@ -84,10 +88,13 @@ pub(crate) async fn put_webhook(
 #[delete("/-/webhooks/{name}")]
 pub(crate) async fn remove_webhook(
     _may: MayAdmin,
+    request: HttpRequest,
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.remove_webhook(&name).await?;
+    service
+        .remove_webhook(&auth::review(&request), &name)
+        .await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -219,7 +219,7 @@ fn sent_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<&'a str> {
 /// Notes for the audit log who has got a key. The query stays out of it.
 fn audit_issue(request: &HttpRequest, key_id: &str, subject: &str) {
     note(request, |details| {
-        details.action = Some(Action::Admin);
+        details.action = Some(Action::Routine);
         details.subject = Some(format!("{key_id} for {}", subject.escape_debug()));
     });
 }

@@ -84,9 +84,11 @@ pub(crate) async fn list_imports(
 #[put("/-/imports/{bucket}")]
 pub(crate) async fn put_import(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
+    request: HttpRequest,
     JsonBody(state): JsonBody<ImportState>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
+    auth::note_routine(&request);
     Box::pin(service.set_import(&name, &state)).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -112,6 +112,11 @@ impl Invitation {
         self.guest_key.as_ref()
     }
 
+    /// Returns the public half of this invitation, which the nodes that use it show.
+    pub fn public_key(&self) -> PublicKey {
+        self.secret.public()
+    }
+
     /// Returns the owner of the nodes that join with this invitation.
     pub fn owner(&self) -> OwnerId {
         match &*self.invited {

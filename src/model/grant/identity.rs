@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::{Encrypted, SecretField};
+use crate::grant::author::Authors;
 use crate::grant::link::LINK_BIT;
 use crate::grant::policy::{Claim, Claims, Policy};
 use crate::grant::scope::KeyScope;
@@ -37,6 +38,9 @@ pub struct Identities {
     pub roles: BTreeMap<String, Role>,
     /// The identity providers.
     pub providers: BTreeMap<String, Encrypted<Provider>>,
+    /// Who has made each of these.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub authors: Option<Encrypted<Authors>>,
 }
 
 /// The rights that some users of a provider get.
@@ -151,7 +155,8 @@ impl Identities {
     pub fn is_well_formed(&self) -> bool {
         let names = self.policies.keys().chain(self.roles.keys());
         let mut names = names.chain(self.providers.keys());
-        names.all(|name| is_identity_name(name)) && json::size(self) <= MAX_IDENTITIES
+        let size = json::size(&(&self.policies, &self.roles, &self.providers));
+        names.all(|name| is_identity_name(name)) && size <= MAX_IDENTITIES
     }
 
     /// Returns the roles of `subject` with their names; `None` if its session has ended, because

@@ -14,11 +14,16 @@
 //! 6. A chosen secret that was revoked or replaced may have leaked, so no new key gets it, under
 //!    any id. The ledger keeps a hash of it.
 //! 7. The ledger also brings the owner's current data key to the nodes that were invited.
+//! 8. A rotated key stays in the ledger, and names its successor, which inherits its links.
+
+mod creators;
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::creators::{IssuedInvitation, MAX_INVITATIONS, RootAlias};
+use self::creators::{MAX_KEPT_INVITATIONS, MAX_ROOT_ALIASES};
 use super::link::{CREATOR_BITS, LINK_BIT};
 use super::{Invalid, IssuedKey, KeyId, NEVER, Secret};
 use crate::encryption::{DataKey, SignedDataKey};
@@ -49,7 +54,7 @@ pub const MAX_ENDED_SECRETS: usize = 2048;
 /// message.
 pub const MAX_COUNTING: usize = 44;
 /// No well-formed ledger takes more bytes as JSON. It must fit into one call between nodes.
-pub const MAX_SIZE: usize = (4 << 20) - 1024;
+pub const MAX_SIZE: usize = (5 << 20) - 1024;
 
 /// A key, and how much it has uploaded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +64,21 @@ pub struct LedgerEntry {
     /// The bytes that each node has accepted, if the key has an upload limit; at most
     /// [`MAX_COUNTING`] nodes.
     pub used: BTreeMap<NodeId, u64>,
+    /// The beginning of the last hour in which a client has used the key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_used: Option<WallTime>,
+    /// Present if the key was rotated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
+}
+
+/// The replacement of a key by another with the same rights.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Rotation {
+    /// When the old key expires.
+    pub until: WallTime,
+    /// The new key.
+    pub successor: KeyId,
 }
 
 /// A change that a client makes to the ledger.
@@ -66,6 +86,16 @@ pub struct LedgerEntry {
 pub enum LedgerChange {
     /// Add a new key. It revokes an earlier one with the same chosen id.
     Issue(Box<IssuedKey>),
+    /// Add the successor of a key, and let that key expire at the given time.
+    Rotate(KeyId, WallTime, Box<IssuedKey>),
+    /// Note that a key was used in the hour that begins at the given time.
+    Use(KeyId, WallTime),
+    /// Add an invitation.
+    Invite(KeyId, Box<IssuedInvitation>),
+    /// Note which root key an alias stands for.
+    AddRootAlias(KeyId, RootAlias),
+    /// Revoke the alias of a replaced root key, and its aliases at all other nodes.
+    RevokeRootKey(KeyId),
     /// Revoke a key.
     RevokeKey(KeyId),
     /// Revoke the alias of a replaced admin key or root key, and so all its links. This is never
@@ -91,6 +121,10 @@ pub enum LedgerError {
     TooManyKeys,
     /// [`MAX_REVOKED_LINKS`] or [`MAX_REVOKED_BY_CREATOR`] is reached.
     TooManyLinks,
+    /// [`MAX_INVITATIONS`] is reached.
+    TooManyInvitations,
+    /// The key has a successor already.
+    Rotated,
     /// The new key has a secret that was revoked or replaced.
     EndedSecret,
     /// The ledger has no such key.
@@ -117,9 +151,31 @@ pub struct Ledger {
     /// The data key of the secret that has admitted this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     data_key: Option<Box<SignedDataKey>>,
+    /// The invitations that are not revoked.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    invitations: BTreeMap<KeyId, IssuedInvitation>,
+    /// The aliases of root keys that are not revoked.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    root_aliases: BTreeMap<KeyId, RootAlias>,
 }
 
 impl LedgerEntry {
+    /// Creates the entry of a key that was never used.
+    pub fn new(key: IssuedKey) -> Self {
+        Self {
+            key,
+            used: BTreeMap::new(),
+            last_used: None,
+            rotation: None,
+        }
+    }
+
+    /// Returns when the key expires, which a rotation may have brought forward.
+    pub fn until(&self) -> WallTime {
+        let end_of_overlap = self.rotation.map_or(NEVER, |rotation| rotation.until);
+        self.key.until.min(end_of_overlap)
+    }
+
     /// Returns the bytes that the key has uploaded to all nodes.
     pub fn used_bytes(&self) -> u64 {
         self.used.values().copied().fold(0, u64::saturating_add)
@@ -138,6 +194,9 @@ impl LedgerEntry {
         if other.key > self.key {
             self.key = other.key;
         }
+        self.last_used = self.last_used.max(other.last_used);
+        // Of two concurrent rotations, the one with the shorter overlap counts.
+        self.rotation = self.rotation.into_iter().chain(other.rotation).min();
         for (node, bytes) in other.used {
             keep_greater(&mut self.used, node, bytes);
         }
@@ -156,6 +215,18 @@ impl Ledger {
     /// Returns the entry of the key `id`, whether or not the key has expired.
     pub fn entry(&self, id: KeyId) -> Result<&LedgerEntry, Invalid> {
         self.keys.get(&id).ok_or_else(|| self.why_missing(id))
+    }
+
+    /// Returns the key that has the links of the key `id` now: its last successor, or else itself.
+    pub fn heir(&self, id: KeyId) -> KeyId {
+        self.lineage(id).last().unwrap_or(id)
+    }
+
+    /// Returns `id`, followed by the successors of that key in their order.
+    pub fn lineage(&self, id: KeyId) -> impl Iterator<Item = KeyId> {
+        let successor = |id: &KeyId| Some(self.keys.get(id)?.rotation?.successor);
+        // Only a node that misbehaves can make the successors form a circle.
+        std::iter::successors(Some(id), successor).take(MAX_KEPT)
     }
 
     /// Returns why the ledger has no entry for `id`.
@@ -228,8 +299,11 @@ impl Ledger {
     pub fn is_well_formed(&self) -> bool {
         let are_lists_short_enough = self.keys.len() <= MAX_KEPT
             && self.revoked.len() <= MAX_REVOKED
-            && self.ended_secrets.len() <= MAX_ENDED_SECRETS;
-        if !are_lists_short_enough {
+            && self.ended_secrets.len() <= MAX_ENDED_SECRETS
+            && self.invitations.len() <= MAX_KEPT_INVITATIONS
+            && self.root_aliases.len() <= MAX_ROOT_ALIASES;
+        let mut invitations = self.invitations.values();
+        if !are_lists_short_enough || !invitations.all(IssuedInvitation::is_well_formed) {
             return false;
         }
         self.keys.iter().all(|(id, entry)| {
@@ -276,6 +350,12 @@ impl Ledger {
         for (hash, ended) in other.ended_secrets {
             keep_greater(&mut self.ended_secrets, hash, ended);
         }
+        for (id, invitation) in other.invitations {
+            keep_greater(&mut self.invitations, id, invitation);
+        }
+        for (alias, root) in other.root_aliases {
+            keep_greater(&mut self.root_aliases, alias, root);
+        }
         for (id, theirs) in other.keys {
             let ours = self.keys.entry(id).or_insert_with(|| theirs.clone());
             ours.merge(theirs);
@@ -292,6 +372,18 @@ impl Ledger {
     ) -> Result<(), LedgerError> {
         match change {
             LedgerChange::Issue(key) => self.issue(*key, now)?,
+            LedgerChange::Rotate(id, until, successor) => {
+                self.rotate(id, until, *successor, now)?
+            }
+            LedgerChange::Use(id, hour) => {
+                let entry = self.keys.get_mut(&id).ok_or(LedgerError::Unknown)?;
+                entry.last_used = entry.last_used.max(Some(hour));
+            }
+            LedgerChange::Invite(id, invitation) => self.invite(id, *invitation, now)?,
+            LedgerChange::AddRootAlias(alias, root) => {
+                keep_greater(&mut self.root_aliases, alias, root);
+            }
+            LedgerChange::RevokeRootKey(alias) => self.revoke_root_key(alias),
             LedgerChange::RevokeKey(id) => self.revoke_key(id, now)?,
             LedgerChange::RevokeLink {
                 id,
@@ -322,8 +414,28 @@ impl Ledger {
         }
 
         self.revoke_predecessor(&key, now)?;
-        let used = BTreeMap::new();
-        self.keys.insert(key.id, LedgerEntry { key, used });
+        self.keys.insert(key.id, LedgerEntry::new(key));
+        Ok(())
+    }
+
+    /// Adds the `successor` of the key `id`, which then expires at `until`.
+    fn rotate(
+        &mut self,
+        id: KeyId,
+        until: WallTime,
+        successor: IssuedKey,
+        now: WallTime,
+    ) -> Result<(), LedgerError> {
+        let mut entry = self.keys.get(&id).ok_or(LedgerError::Unknown)?.clone();
+        if entry.rotation.is_some() {
+            return Err(LedgerError::Rotated);
+        }
+        entry.rotation = Some(Rotation {
+            until,
+            successor: successor.id,
+        });
+        self.issue(successor, now)?;
+        self.keys.insert(id, entry);
         Ok(())
     }
 
@@ -419,6 +531,7 @@ impl Ledger {
 
     /// Deletes revoked keys, and cuts all lists to their maximum lengths.
     fn trim(&mut self) {
+        self.trim_creators();
         keep_latest(&mut self.revoked, MAX_REVOKED, |until| *until);
         keep_latest(&mut self.ended_secrets, MAX_ENDED_SECRETS, |ended| *ended);
         let mut keys = std::mem::take(&mut self.keys);
@@ -442,9 +555,10 @@ fn secret_hash(secret: &Secret) -> KeyId {
 }
 
 /// Sets `map[key]` to `value`, unless the map has a greater value there.
-fn keep_greater<K: Ord, V: Ord + Copy>(map: &mut BTreeMap<K, V>, key: K, value: V) {
-    let stored = map.entry(key).or_insert(value);
-    *stored = value.max(*stored);
+fn keep_greater<K: Ord, V: Ord>(map: &mut BTreeMap<K, V>, key: K, value: V) {
+    if map.get(&key).is_none_or(|stored| *stored < value) {
+        map.insert(key, value);
+    }
 }
 
 /// Removes all but the `limit` entries that have the latest times. Ids break ties.
@@ -465,6 +579,7 @@ fn keep_latest<T>(
 
 #[cfg(test)]
 mod tests {
+    use crate::grant::author::Author;
     use proptest::prelude::*;
     use uuid::Uuid;
 
@@ -680,6 +795,7 @@ mod tests {
     #[test]
     fn the_largest_ledger_fits_into_one_message() {
         let permission = format!("{:a<1$}/", "read:photos/", MAX_SCOPE / MAX_PERMISSIONS - 1);
+        let author = Author::new("a".repeat(1000), NEVER);
         let largest = IssuedKey {
             secret: Secret::new("a".repeat(crate::grant::MAX_SECRET)),
             chosen_id: Some("a".repeat(MAX_NAME)),
@@ -687,6 +803,8 @@ mod tests {
             scope: KeyScope::parse(vec![permission; MAX_PERMISSIONS]).unwrap(),
             bytes: Some(u64::MAX),
             expulsions: usize::MAX,
+            author: Some(author.clone()),
+            inherited_name: Some("a".repeat(MAX_NAME)),
             ..key(0, u64::MAX)
         };
         let mut ledger = of_keys((0..MAX_KEPT as u64).map(|id| IssuedKey {
@@ -694,8 +812,28 @@ mod tests {
             ..largest.clone()
         }));
         ledger.keys.values_mut().for_each(|entry| {
-            entry.used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect()
+            entry.used = (0..MAX_COUNTING).map(|at| (node(at), u64::MAX)).collect();
+            entry.last_used = Some(NEVER);
+            entry.rotation = Some(Rotation {
+                until: NEVER,
+                successor: KeyId(0),
+            });
         });
+        for id in (0..MAX_KEPT_INVITATIONS as u64).map(KeyId) {
+            let invitation = IssuedInvitation {
+                creator: id,
+                author: author.clone(),
+                until: NEVER,
+                nodes: u32::MAX,
+                guest: Some("a".repeat(crate::owner::MAX_NAME)),
+            };
+            ledger.invitations.insert(id, invitation);
+        }
+        for fingerprint in (0..MAX_ROOT_ALIASES as u64).map(KeyId) {
+            let since = NEVER;
+            let root = RootAlias { fingerprint, since };
+            ledger.root_aliases.insert(fingerprint, root);
+        }
         ledger.revoked = of_revocations(0..MAX_REVOKED, u64::MAX).revoked;
         ledger.ended_secrets = of_revocations(0..MAX_ENDED_SECRETS, u64::MAX).revoked;
         ledger.set_data_key(SignedDataKey::of_owner(&[1; 32].into()));

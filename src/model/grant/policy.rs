@@ -12,11 +12,13 @@
 //! | `condition` | the operators, and the facts that they test |
 //! | `document` | parsing the JSON |
 //! | `decision` | the evaluator |
+//! | `outline` | what a statement says, for people |
 
 mod action;
 mod condition;
 mod decision;
 mod document;
+mod outline;
 mod pattern;
 #[cfg(test)]
 mod tests;
@@ -38,6 +40,7 @@ pub(crate) use self::condition::Condition;
 pub use self::condition::{Circumstances, Claim, Claims};
 pub use self::decision::{Decision, Query, Reason, Requester, Target, decide};
 pub use self::document::{ACCOUNT, each};
+pub use self::outline::Outline;
 use self::pattern::Matching;
 pub(crate) use self::pattern::{Pattern, Piece};
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Creator, Invalid, Secret};
 use crate::encryption::Encrypted;
+use crate::grant::author::Authors;
 use crate::grant::identity::Subject;
 use crate::ids::{BlobId, ContentHash, NameError, first_eight};
 use crate::owner::OwnerId;
@@ -51,6 +52,9 @@ pub struct StoredLink {
     /// The roles and the claims of the creator, if that is a person who has signed in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<Encrypted<Subject>>,
+    /// The creator by the name that people know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authors: Option<Encrypted<Authors>>,
     /// The fingerprint of the owner's key and the number of expulsions when the link was created.
     /// If either changes, the link becomes invalid, like an access key.
     pub generation: (u32, usize),

@@ -1,20 +1,23 @@
 //! System records: hidden records that the nodes of an owner keep for themselves. The log orders
-//! all their writes.
+//! their writes, except those of the audit trail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::bucket::Incarnation;
 use crate::bucket::events::{BucketEvent, is_webhook_name};
-use crate::encryption::{Confidential, EarlierKeys, SecretField};
+use crate::encryption::{Confidential, EarlierKeys, Encrypted, SecretField};
 use crate::grant::Secret;
+use crate::grant::author::Authors;
 use crate::grant::identity::Identities;
 use crate::grant::stored_link::StoredLink;
 use crate::ids::{BlobId, NodeId};
 use crate::is_default;
 use crate::owner::OwnerId;
 use crate::owner::access_log::AccessLog;
+use crate::owner::audit::AuditBatch;
 use crate::owner::dns::DomainSettings;
 use crate::owner::hosts::ApiHosts;
 use crate::record::Record;
@@ -38,6 +41,8 @@ pub enum SystemRecord {
     EarlierKeys(EarlierKeys),
     /// The named policies, roles and providers. Each owner has at most one such record.
     Identities(Identities),
+    /// A part of the audit trail. The record is deleted when it is too old.
+    Audit(AuditBatch),
 }
 
 /// The settings of an owner that belong to no bucket.
@@ -71,6 +76,12 @@ pub struct OwnerSettings {
     /// The access logs, by the names of their sites and buckets.
     #[serde(skip_serializing_if = "is_default")]
     pub access_logs: BTreeMap<String, AccessLog>,
+    /// The incarnation of the bucket that each access log is about. The log ends with it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub logged_buckets: BTreeMap<String, Incarnation>,
+    /// Who has made the grants in these settings.
+    #[serde(skip_serializing_if = "is_default")]
+    pub authors: Option<Encrypted<Authors>>,
     /// The time that the last complete backup shows.
     #[serde(skip_serializing_if = "is_default")]
     pub last_backup: Option<WallTime>,
@@ -82,6 +93,9 @@ pub struct OwnerSettings {
 pub struct Webhook {
     /// Where the events go.
     pub endpoint: Confidential<Endpoint>,
+    /// The buckets whose own admins may send events to it. An admin of the network may for any.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub buckets: BTreeSet<String>,
     /// How many events may wait. Beyond that, the oldest are dropped.
     pub max_waiting: u64,
     /// How many were dropped since the operator last reset this number. It may be too high, but
@@ -138,6 +152,7 @@ impl SystemRecord {
             Self::Emptyings(_) => Emptyings::blob(owner),
             Self::EarlierKeys(_) => EarlierKeys::blob(owner),
             Self::Identities(_) => Identities::blob(owner),
+            Self::Audit(batch) => AuditBatch::blob(batch.id, owner),
         }
     }
 
@@ -148,7 +163,7 @@ impl SystemRecord {
             Self::Events(batch) => is_webhook_name(&batch.webhook) && !batch.events.is_empty(),
             Self::Link(link) => link.path.starts_with('/'),
             Self::Emptyings(emptyings) => emptyings.0.len() <= Emptyings::MAX,
-            Self::EarlierKeys(_) => true,
+            Self::EarlierKeys(_) | Self::Audit(_) => true,
             Self::Identities(identities) => identities.is_well_formed(),
         }
     }
@@ -176,6 +191,10 @@ impl OwnerSettings {
             merged.domains.extend(settings.domains.clone());
             merged.withheld.extend(&settings.withheld);
             merged.access_logs.extend(settings.access_logs.clone());
+            merged
+                .logged_buckets
+                .extend(settings.logged_buckets.clone());
+            merged.authors = settings.authors.clone().or(merged.authors);
             merged.last_backup = settings.last_backup.or(merged.last_backup);
             // `applied` lists setup files, the latest last. Move this version's files to its end.
             merged

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use crate::calls::Target;
 use crate::membership::MAX_CHECKED_MEMBERS;
 use crate::model::admission::NotAdmitted;
-use crate::model::grant::ledger::Ledger;
+use crate::model::grant::ledger::{Ledger, LedgerEntry};
 use crate::model::grant::link::SignedLink;
 use crate::model::grant::stored_link::StoredLink;
 use crate::model::grant::{Invalid, IssuedKey};
@@ -92,8 +92,10 @@ impl AccessSnapshot {
     /// Checks that an access key from the ledger has not expired, and that no former member knows
     /// its secret. The caller checks the secret that the client presents.
     pub fn check_key(&self, key: &IssuedKey, now: WallTime) -> Result<(), Invalid> {
-        if now >= key.until {
-            Err(Invalid::Expired(key.until))
+        let entry = self.ledger.entry(key.id);
+        let until = entry.map_or(key.until, LedgerEntry::until);
+        if now >= until {
+            Err(Invalid::Expired(until))
         } else if self
             .members
             .generations
@@ -125,9 +127,10 @@ impl AccessSnapshot {
     /// expelled node knows it. The caller checks the rest.
     pub fn check_stored_link(&self, link: &StoredLink, now: WallTime) -> Result<(), Invalid> {
         let (owner_key, expulsions) = link.generation;
+        let creator = self.ledger.heir(link.creator.id());
         if now >= link.until {
             Err(Invalid::Expired(link.until))
-        } else if self.ledger.is_revoked(link.creator.id(), link.until) {
+        } else if self.ledger.is_revoked(creator, link.until) {
             Err(Invalid::Revoked)
         } else if self.members.generations.is_exposed(owner_key, expulsions) {
             Err(Invalid::Exposed)

@@ -25,7 +25,7 @@ use crate::calls::{ClientCall, Target};
 use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, Network, NotAdmitted, Scope};
-use crate::model::grant::ledger::{Ledger, LedgerChange};
+use crate::model::grant::ledger::{IssuedInvitation, Ledger, LedgerChange};
 use crate::model::horizon::MAX_UNTRUSTED_COUNT;
 use crate::model::ids::{BlobId, NodeId};
 use crate::model::member::{Member, MemberState};
@@ -329,6 +329,11 @@ impl<S: Store> Node<S> {
         // guest, or if the newcomer's own owner reports it.
         if proof.expelled() == Some(Scope::Owner) || self.vouches_for(from, claim) {
             return Ok(());
+        }
+        let invitation = proof.admission.invitation(owners_proofs.is_empty());
+        let id = IssuedInvitation::id(invitation.key);
+        if invitation.uses > 0 && self.ledger.is_revoked(id, invitation.until) {
+            return Err(NotAdmitted::Ended);
         }
         proof.admission.joins(now.wall, &owners_proofs)
     }

@@ -261,7 +261,7 @@ fn assumed_user(key: &TemporaryKey, path: &str) -> String {
 /// Marks the request for the audit log, with the key that it has got.
 fn audit(request: &Request, issued: Option<String>) {
     note(&request.http, |details| {
-        details.action = Some(Action::Admin);
+        details.action = Some(Action::Routine);
         details.subject = issued;
     });
 }

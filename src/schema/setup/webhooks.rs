@@ -18,6 +18,9 @@ pub struct WebhookRequest {
     pub secret: Option<Secret>,
     /// How many events may wait before the oldest are dropped. The default is a million.
     pub max_waiting: Option<u64>,
+    /// The buckets whose own admins may send events to it. An admin of the network may for any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub buckets: Option<Vec<String>>,
 }
 
 /// A webhook that was stored.

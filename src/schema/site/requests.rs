@@ -17,6 +17,9 @@ pub struct RequestLine {
     /// The client's address.
     #[schema(value_type = String)]
     pub client: IpAddr,
+    /// The id of the client's key, or `link:` and that of its link's creator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     /// The method.
     pub method: String,
     /// The host name.

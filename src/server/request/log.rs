@@ -30,8 +30,10 @@ const BUSY: [&str; 4] = ["busy", "overloaded", "too-many-uploads", "SlowDown"];
 /// A request that the audit log records even if it succeeds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// A change to keys, shared links, members or settings.
+    /// A change to keys, members or settings.
     Admin,
+    /// Something that programs do often, such as a sign-in, a shared link, a purge or a dry run.
+    Routine,
     /// A download of the owner key, or of a backup.
     OwnerKey,
 }
@@ -79,13 +81,7 @@ macro_rules! log_entry {
 /// Writes a request to the access log, and also to the audit log if it was refused or is an
 /// administrative action.
 pub(super) fn write(request: &HttpRequest, details: &Details, outcome: &Outcome) {
-    // This tests the path as the router sees it: `/-/%73hares` is `/-/shares`.
-    let has_token = request.match_info().as_str().starts_with("/-/shares/");
-    let path = if has_token {
-        "/-/shares/TOKEN"
-    } else {
-        request.path()
-    };
+    let path = loggable_path(request);
     let host = request
         .uri()
         .host()
@@ -102,6 +98,17 @@ pub(super) fn write(request: &HttpRequest, details: &Details, outcome: &Outcome)
         log_refusal(request, &entry);
     } else if let Some(action) = details.action {
         log_action(&entry, action);
+    }
+}
+
+/// Returns the path of a request, without the token of a shared link.
+pub fn loggable_path(request: &HttpRequest) -> &str {
+    // This tests the path as the router sees it: `/-/%73hares` is `/-/shares`.
+    let has_token = request.match_info().as_str().starts_with("/-/shares/");
+    if has_token {
+        "/-/shares/TOKEN"
+    } else {
+        request.path()
     }
 }
 

@@ -32,6 +32,8 @@ pub struct Finished {
     pub subject: Subject,
     /// The client's address.
     pub client: IpAddr,
+    /// The id of the valid key that it had.
+    pub key: Option<String>,
     /// The method that the client sent.
     pub method: Method,
     /// The status of the response.

@@ -9,11 +9,13 @@
 //! 3. Storing a file is not a client's request, so it is neither counted nor logged.
 //! 4. Strangers decide how long a log gets. So each day of it has a share of its size limit, and it
 //!    leaves the last tenth of a node's space to uploads.
+//! 5. A log ends with its bucket, and never gets the requests for a later one of the same name.
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream;
 use gossip_cdn_protocol::Store as _;
+use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::layout::capacity;
 use gossip_cdn_protocol::model::object::{Acl, Object, check_place};
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, RULE_PREFIX};
@@ -23,7 +25,8 @@ use gossip_cdn_store::KeyQuery;
 
 use crate::auth::Principal;
 use crate::blobs::{Arrived, Shape, WriteOptions};
-use crate::buckets::{BucketConfig, RequiredBucket};
+use crate::buckets::{BucketConfig, Buckets, RequiredBucket};
+use crate::consequences::{Review, compare};
 use crate::{Error, Service};
 
 /// The maximum number of access logs. The settings of all logs are stored in one record.
@@ -43,22 +46,32 @@ impl Service {
     /// if it is missing. The caller has checked the admin right on both buckets.
     pub async fn set_access_log(
         &self,
-        author: &Principal,
+        review: &Review,
         name: &str,
         log: &AccessLog,
     ) -> Result<(), Error> {
         self.barriers.pass().await?;
-        self.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        let source = self.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?;
 
         // Try the change on a copy of the settings, so that an invalid log creates no bucket.
         let mut trial_settings = self.owner_settings()?;
+        let before = self.encryption.facts_of_owner(&trial_settings);
         self.add_access_log(&mut trial_settings, name, log)?;
+        let prepare = |config: &mut BucketConfig| prepare_target(config, name, log);
+        let mut consequences = self.buckets.preview(&log.to, prepare).await?;
+        consequences.extend(compare(
+            &before,
+            &self.encryption.facts_of_owner(&trial_settings),
+        ));
+        self.accept(review, consequences)?;
 
-        self.buckets.make_if_unknown(author, &log.to).await?;
+        // A bucket that has only objects gets its incarnation here.
+        self.buckets.incarnation(&source).await?;
         self.buckets
-            .configure(&log.to, |config| prepare_target(config, name, log))
+            .make_if_unknown(&review.author, &log.to)
             .await?;
-        self.change_owner_settings(|settings| self.add_access_log(settings, name, log))
+        self.buckets.configure(review, &log.to, prepare).await?;
+        self.change_owner_settings(review, |settings| self.add_access_log(settings, name, log))
             .await
     }
 
@@ -97,8 +110,8 @@ impl Service {
     }
 
     /// Ends the access log of the site or bucket `name`. Its files stay until they expire.
-    pub async fn remove_access_log(&self, name: &str) -> Result<(), Error> {
-        self.change_owner_settings(|settings| {
+    pub async fn remove_access_log(&self, review: &Review, name: &str) -> Result<(), Error> {
+        self.change_owner_settings(review, |settings| {
             if settings.access_logs.remove(name).is_none() {
                 let why = format!("{name} has no access log.");
                 return Err(Error::NotFound("no-access-log", why));
@@ -228,6 +241,36 @@ impl Service {
             .put(arrived, options, RequiredBucket::Existing)
             .await?;
         Ok(())
+    }
+}
+
+impl Buckets {
+    /// Takes the access logs out of `settings` whose buckets were removed.
+    pub(crate) fn end_logs_of_removed(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
+        for (name, incarnation) in settings.logged_buckets.clone() {
+            if !self.is_incarnation(&name, incarnation)? {
+                settings.access_logs.remove(&name);
+                settings.logged_buckets.remove(&name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes in `settings` the incarnation of the bucket of each access log.
+    pub(crate) fn bind_logs(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
+        settings.logged_buckets.clear();
+        for name in settings.access_logs.keys() {
+            if let Some(incarnation) = self.bucket(name)?.and_then(|bucket| bucket.incarnation) {
+                settings.logged_buckets.insert(name.clone(), incarnation);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the bucket `name` is still that incarnation.
+    pub fn is_incarnation(&self, name: &str, incarnation: Incarnation) -> Result<bool, Error> {
+        let bucket = self.bucket(name)?;
+        Ok(bucket.is_some_and(|bucket| bucket.incarnation == Some(incarnation)))
     }
 }
 

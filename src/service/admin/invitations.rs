@@ -8,12 +8,15 @@ use std::time::Duration;
 
 use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
+use gossip_cdn_protocol::model::grant::KeyId;
+use gossip_cdn_protocol::model::grant::ledger::{IssuedInvitation, LedgerChange};
 use gossip_cdn_protocol::model::owner::{self, Guest, MAX_NAME, OwnerId};
 use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_schema::members::InvitationResponse;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::members::{removal_error, unknown_member};
+use crate::auth::Principal;
 use crate::{Error, Service};
 
 /// How long an invitation lasts if the request does not say.
@@ -34,7 +37,11 @@ pub struct InvitationRequest {
 
 impl Service {
     /// Creates an invitation. Only the founder can invite a guest.
-    pub async fn invite(&self, request: InvitationRequest) -> Result<InvitationResponse, Error> {
+    pub async fn invite(
+        &self,
+        author: &Principal,
+        request: InvitationRequest,
+    ) -> Result<InvitationResponse, Error> {
         let nodes = request.nodes.unwrap_or(1);
         let validity = request
             .seconds
@@ -70,11 +77,39 @@ impl Service {
                     .ok_or(Error::OtherOwner(why))?
             }
         };
+        let id = IssuedInvitation::id(invitation.public_key());
+        let issued = IssuedInvitation {
+            creator: self.live_creator(author)?.id(),
+            author: self.blobs.author(author),
+            until,
+            nodes,
+            guest: request.guest,
+        };
+        let change = LedgerChange::Invite(id, Box::new(issued));
+        self.driver.change_ledger(change).await??;
         Ok(InvitationResponse {
+            id: id.to_string(),
             invitation: invitation.to_string(),
             nodes,
             until: rfc3339(until),
         })
+    }
+
+    /// Revokes an invitation. The nodes that have joined with it stay.
+    pub async fn revoke_invitation(&self, id: KeyId) -> Result<(), Error> {
+        self.require_locked()?;
+        let access = self.driver.access()?;
+        let mut invitations = access.ledger().invitations();
+        let Some((_, invitation)) = invitations.find(|(known, _)| *known == id) else {
+            let why = "There is no such invitation. `gossip-cdn access` lists them.";
+            return Err(Error::NotFound("no-invitation", why.to_owned()));
+        };
+        let change = LedgerChange::RevokeLink {
+            id,
+            until: invitation.until,
+            is_admin: true,
+        };
+        Ok(self.driver.change_ledger(change).await??)
     }
 
     /// Expels a node permanently. Succeeds if it has already been expelled.

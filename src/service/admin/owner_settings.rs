@@ -6,6 +6,7 @@ use gossip_cdn_protocol::{BlobId, Record};
 
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;
+use crate::consequences::{Review, compare};
 use crate::{Error, Service};
 
 /// How many times a change is tried if concurrent writes keep coming first.
@@ -14,7 +15,9 @@ const TRIES: usize = 20;
 impl Service {
     /// Reads the owner's settings from the local store, without a barrier.
     pub fn owner_settings(&self) -> Result<OwnerSettings, Error> {
-        self.buckets.owner_settings()
+        let mut settings = self.buckets.owner_settings()?;
+        self.buckets.end_logs_of_removed(&mut settings)?;
+        Ok(settings)
     }
 
     /// Changes the owner's settings by compare-and-swap, and returns the result of `change`.
@@ -23,12 +26,23 @@ impl Service {
     /// nothing is written.
     pub async fn change_owner_settings<T>(
         &self,
+        review: &Review,
         change: impl Fn(&mut OwnerSettings) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let blob = OwnerSettings::blob(self.buckets.owner);
         self.change_system_record(blob, |record| {
             let mut settings = OwnerSettings::of(record);
+            self.buckets.end_logs_of_removed(&mut settings)?;
+            let before = self.encryption.facts_of_owner(&settings);
             let result = change(&mut settings)?;
+            self.buckets.bind_logs(&mut settings)?;
+
+            let after = self.encryption.facts_of_owner(&settings);
+            self.accept(review, compare(&before, &after))?;
+            let authors = settings.authors.as_ref();
+            settings.authors =
+                self.blobs
+                    .sign_facts(blob, authors, &review.author, &before, &after);
             let is_changed = settings != OwnerSettings::of(record);
             Ok((
                 is_changed.then_some(SystemRecord::Settings(settings)),

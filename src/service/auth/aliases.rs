@@ -7,6 +7,9 @@
 //! alias in the ledger. The hash is keyed with the data key if the node has the network secret, so
 //! that the file cannot confirm a guess of the root key.
 //!
+//! The ledger knows which aliases stand for the same root key. So a node that gets a new root key
+//! also revokes the aliases that other nodes have for the old one, even if they are gone.
+//!
 //! A restored node has a new admin key, which *inherits* the alias of the old one. So the old links
 //! keep working until the new key is changed. The new key also gets an alias of its own, because
 //! the old one may have been revoked.
@@ -19,11 +22,12 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::model::encryption::DataKey;
-use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, RootAlias};
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
-use gossip_cdn_protocol::model::grant::{KeyId, Secret};
+use gossip_cdn_protocol::model::grant::{KeyId, NEVER, Secret};
 use gossip_cdn_runtime::driver::Handle;
 
+use super::RootKey;
 use crate::{Error, Settings};
 
 /// The file in the data folder. Each line has an alias and a hash. The admin key comes first,
@@ -72,14 +76,25 @@ impl LinkAliases {
         current.push_str(&inherited_lines(&stored, admin));
         let mut root = None;
         if let Some(key) = &settings.root_key {
-            let alias = alias_for_key(&stored, &known, &key.id, &key.secret)?;
+            let mut alias = alias_for_key(&stored, &known, &key.id, &key.secret)?;
+            // Another node has replaced this key, but this node keeps it.
+            if is_revoked(driver, alias) {
+                alias = alias_for_key("", &known, &key.id, &key.secret)?;
+            }
             current.push_str(&format_line(alias, data_key, &key.id, &key.secret));
             root = Some(alias);
         }
 
-        if current != stored
-            && let Err(error) = revoke_and_save(&file, &stored, &current, driver).await
-        {
+        let save = async {
+            if current != stored {
+                revoke_and_save(&file, &stored, &current, root.is_some(), driver).await?;
+            }
+            match root.zip(settings.root_key.as_ref()) {
+                Some((alias, key)) => register(driver, alias, key).await,
+                None => Ok(()),
+            }
+        };
+        if let Err(error) = save.await {
             tracing::warn!(
                 "cannot save {}, so the shared links of a changed key may keep working: {error:?}",
                 file.display()
@@ -184,21 +199,51 @@ async fn revoke_and_save(
     file: &Path,
     old_content: &str,
     new_content: &str,
+    has_root_key: bool,
     driver: &Handle,
 ) -> Result<(), Error> {
     for alias in aliases_in(old_content) {
         if aliases_in(new_content).any(|current| current == alias) {
             continue;
         }
-        driver
-            .change_ledger(LedgerChange::RevokeAlias(alias))
-            .await??;
+        if is_revoked(driver, alias) {
+            continue;
+        }
+        // A node that merely lacks the root key, perhaps by mistake, ends only its own links.
+        let change = if has_root_key {
+            LedgerChange::RevokeRootKey(alias)
+        } else {
+            LedgerChange::RevokeAlias(alias)
+        };
+        driver.change_ledger(change).await??;
         tracing::warn!(
             "the root key or admin key of the last start is missing or has changed; the old key \
              and its shared links no longer work"
         );
     }
     write(file, new_content).map_err(Error::of_disk)
+}
+
+fn is_revoked(driver: &Handle, alias: KeyId) -> bool {
+    let access = driver.access();
+    access.is_ok_and(|access| access.ledger().is_revoked(alias, NEVER))
+}
+
+/// Tells the owner's other nodes for which root key `alias` stands, unless the ledger has that.
+async fn register(driver: &Handle, alias: KeyId, key: &RootKey) -> Result<(), Error> {
+    if driver.access()?.ledger().has_root_alias(alias) {
+        return Ok(());
+    }
+    let text = format!("{}:{}", key.id, key.secret.reveal());
+    let hash = blake3::derive_key("gossip-cdn 2027 fingerprint of a root key", text.as_bytes());
+    let root = RootAlias {
+        fingerprint: KeyId(u64::from_be_bytes(
+            hash.first_chunk().copied().unwrap_or_default(),
+        )),
+        since: driver.now(),
+    };
+    let change = LedgerChange::AddRootAlias(alias, root);
+    Ok(driver.change_ledger(change).await??)
 }
 
 /// Reads the file of aliases. A missing file counts as empty.

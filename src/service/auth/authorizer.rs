@@ -452,7 +452,7 @@ impl Authorizer {
                 requester.is_exempt = principal.temporary.is_none();
             }
             Identity::Issued(key) => {
-                requester.name = Some(key.public_id());
+                requester.name = Some(key.username());
                 self.add_scope(&mut requester, &key.scope, identities)?;
             }
             Identity::Subject(subject) => {

@@ -30,6 +30,7 @@ use quick_cache::sync::Cache;
 use super::leaks::LeakGuard;
 use super::links::LinkUploads;
 use super::oidc::Directory;
+use super::rotation::KeyUses;
 use super::{Denial, Identity, Principal, SessionId, Throttle, is_temporary_id};
 use crate::readiness::joining::Duty;
 use crate::{Error, Service};
@@ -87,6 +88,7 @@ pub struct AuthState {
     pub(super) leaks: LeakGuard,
     pub(super) link_passwords: Passwords,
     pub(super) link_uploads: LinkUploads,
+    pub(super) key_uses: KeyUses,
     pub(super) directory: Directory,
     /// Held while a signer of temporary keys is looked up or issued, so that a node issues one.
     pub(super) issuing_signer: tokio::sync::Mutex<()>,
@@ -124,6 +126,7 @@ impl AuthState {
             leaks: LeakGuard::new(),
             link_passwords: Passwords::default(),
             link_uploads: LinkUploads::default(),
+            key_uses: KeyUses::default(),
             directory: Directory::default(),
             issuing_signer: tokio::sync::Mutex::default(),
         }

@@ -8,6 +8,7 @@ use gossip_cdn_protocol::model::grant::policy::{
     Action, ActionKind, Claim, Query, Requester, Target, Truth, decide,
 };
 use gossip_cdn_protocol::model::grant::scope::Right;
+use gossip_cdn_protocol::model::object::Acl;
 use gossip_cdn_schema::access::{ExplanationResponse, Verdict};
 
 use super::authorizer::target_of;
@@ -34,6 +35,33 @@ const TYPICAL_OF_NODE: [Action; 4] = [
 ];
 
 impl Service {
+    /// Returns whether `who` may do `action` somewhere under `path`, which is `BUCKET/PREFIX`, by
+    /// other grounds than a public prefix.
+    pub(crate) async fn adds_to_public(
+        &self,
+        who: &str,
+        action: Action,
+        path: &str,
+    ) -> Result<Truth, Error> {
+        let principal = self.principal_named(who).await?;
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        let authorizer = &self.blobs.authorizer;
+        let identities = authorizer.identities()?;
+        let mut requester = authorizer.requester(&principal, &identities)?;
+        if principal.subject().is_some() {
+            requester.name = Some(String::new());
+        }
+        let query = Query {
+            action,
+            target: Target::within(action, bucket, Some(prefix).filter(|it| !it.is_empty())),
+            bucket: &authorizer.config_of(Resource::Bucket(bucket))?,
+            // This ACL cancels what is allowed to everybody.
+            acl: Some(Acl::Private),
+            circumstances: None,
+        };
+        Ok(decide(&query, &requester).allowed)
+    }
+
     /// Says whether `who` may do `action` on `path`, and which statement decides that.
     ///
     /// `who` is the id of a key, `role/NAME`, or `*` for a client without a key. `path` is

@@ -16,6 +16,7 @@ use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::owner::system::SystemRecord;
 use gossip_cdn_schema::setup::RoleSetup;
 
+use crate::consequences::{Review, compare, identity_facts};
 use crate::{Error, Service};
 
 impl Service {
@@ -37,6 +38,7 @@ impl Service {
     /// `change` runs again if a concurrent write came first.
     pub async fn change_identities(
         &self,
+        review: &Review,
         change: impl Fn(&mut Identities) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.require_locked()?;
@@ -46,6 +48,13 @@ impl Service {
             let mut after = before.clone();
             change(&mut after)?;
             check_identities(&after)?;
+            let old_facts = identity_facts(&before);
+            let new_facts = identity_facts(&after);
+            self.accept(review, compare(&old_facts, &new_facts))?;
+            let authors = before.authors.as_ref();
+            after.authors =
+                self.blobs
+                    .sign_facts(blob, authors, &review.author, &old_facts, &new_facts);
             let is_changed = after != before;
             let record = is_changed.then_some(SystemRecord::Identities(after));
             Ok((record, is_changed))
@@ -79,9 +88,9 @@ impl Service {
     }
 
     /// Removes the policy `name`, unless a key or a role names it.
-    pub async fn remove_policy(&self, name: &str) -> Result<(), Error> {
+    pub async fn remove_policy(&self, review: &Review, name: &str) -> Result<(), Error> {
         self.await_ledger().await?;
-        self.change_identities(|identities| {
+        self.change_identities(review, |identities| {
             for (entry, validity) in self.issued_keys()? {
                 if validity.is_ok() && entry.key.scope.names().any(|named| named == name) {
                     let id = entry.key.public_id();
@@ -95,15 +104,24 @@ impl Service {
     }
 
     /// Removes the role `name`, which ends its sessions and their links.
-    pub async fn remove_role(&self, name: &str) -> Result<(), Error> {
-        self.change_identities(|identities| removed("role", name, identities.roles.remove(name)))
-            .await
+    pub async fn remove_role(&self, review: &Review, name: &str) -> Result<(), Error> {
+        let remove = |all: &mut Identities| removed("role", name, all.roles.remove(name));
+        self.barriers.pass().await?;
+        let before = self.identities()?;
+        let mut after = Identities::clone(&before);
+        remove(&mut after)?;
+        let mut consequences = compare(&identity_facts(&before), &identity_facts(&after));
+        consequences.extend(self.side_effects_of_roles(&after).await?);
+        self.accept(review, consequences)?;
+        self.change_identities(review, remove).await
     }
 
     /// Removes the provider `name`, unless a role names it.
-    pub async fn remove_provider(&self, name: &str) -> Result<(), Error> {
-        self.change_identities(|all| removed("provider", name, all.providers.remove(name)))
-            .await
+    pub async fn remove_provider(&self, review: &Review, name: &str) -> Result<(), Error> {
+        self.change_identities(review, |all| {
+            removed("provider", name, all.providers.remove(name))
+        })
+        .await
     }
 }
 

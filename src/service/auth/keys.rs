@@ -11,6 +11,7 @@ use gossip_cdn_protocol::model::grant::{
 use gossip_cdn_protocol::{ContentHash, WallTime};
 
 use super::{DEMO_SECRET, check_policy_names, is_temporary_id};
+use crate::consequences::{Review, key_fact};
 use crate::{Error, Service};
 
 /// The longest validity period that a client can ask for, in seconds: ten years.
@@ -113,7 +114,11 @@ impl Service {
 
     /// Issues a key. Returns when it is durable on this node, and on its way to the owner's other
     /// nodes. Repeating the request for a chosen key returns the existing key.
-    pub async fn issue_key(&self, request: KeyRequest) -> Result<IssuedKey, Error> {
+    pub async fn issue_key(
+        &self,
+        review: &Review,
+        request: KeyRequest,
+    ) -> Result<IssuedKey, Error> {
         self.check_key_request(&request)?;
         if request.scope.names().next().is_some() {
             self.barriers.pass().await?;
@@ -141,6 +146,14 @@ impl Service {
             secret = chosen.secret.clone();
         }
 
+        // A random id must not be in the list, or no confirmation would ever match.
+        let name = request.chosen.as_ref().map(|chosen| chosen.id.clone());
+        let name = name.unwrap_or_else(|| format!("{:?}", request.name));
+        self.accept(
+            review,
+            Vec::from_iter(key_fact(&name, &request.scope).begins()),
+        )?;
+
         // The key records these two values, so that it ends when the network secret is replaced or
         // a node that knew it is expelled.
         let (owner_key, expulsions) = self.key_generation()?;
@@ -155,6 +168,8 @@ impl Service {
             issuer: self.id(),
             expulsions,
             owner_key,
+            author: Some(self.blobs.author(&review.author)),
+            inherited_name: None,
         };
         let change = LedgerChange::Issue(Box::new(key.clone()));
         self.driver.change_ledger(change).await??;
@@ -190,14 +205,20 @@ impl Service {
     }
 
     /// Revokes a key permanently, and with it all links that it has created.
-    pub async fn revoke_key(&self, public_id: String) -> Result<(), Error> {
+    pub async fn revoke_key(&self, review: &Review, public_id: String) -> Result<(), Error> {
         self.require_locked()?;
-        let id = match self.driver.access()?.ledger().find(&public_id) {
-            Ok(entry) => entry.key.id,
+        let key = match self.driver.access()?.ledger().find(&public_id) {
+            Ok(entry) => entry.key.clone(),
             Err(Invalid::Revoked) => return Ok(()),
             Err(_) => return Err(LedgerError::Unknown.into()),
         };
-        let change = LedgerChange::RevokeKey(id);
+        // A store that cannot list the links must not prevent a revocation.
+        let links = self.side_effects_of_revoking(key.id).await;
+        let mut consequences = links.unwrap_or_default();
+        consequences.extend(key_fact(&public_id, &key.scope).ends());
+        self.accept(review, consequences)?;
+
+        let change = LedgerChange::RevokeKey(key.id);
         self.driver.change_ledger(change).await??;
         Ok(())
     }
@@ -228,13 +249,13 @@ impl Service {
 }
 
 /// Draws the id of an issued key, in which [`LINK_BIT`] is always clear.
-fn random_key_id() -> Result<KeyId, Error> {
+pub(super) fn random_key_id() -> Result<KeyId, Error> {
     let random = clock::random_bytes().map_err(Error::internal)?;
     Ok(KeyId(u64::from_be_bytes(random) & !LINK_BIT))
 }
 
 /// Draws a secret of [`SECRET_LENGTH`] hexadecimal digits.
-fn random_secret() -> Result<Secret, Error> {
+pub(super) fn random_secret() -> Result<Secret, Error> {
     let random = clock::entropy().map_err(Error::internal)?;
     let mut digits = ContentHash(random).to_string();
     digits.truncate(SECRET_LENGTH);

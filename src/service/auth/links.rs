@@ -75,7 +75,7 @@ impl Service {
         seconds: u64,
     ) -> Result<SignedLink, Error> {
         self.authorize_sharing(principal, shared)?;
-        let creator = self.creator(principal)?;
+        let creator = self.live_creator(principal)?;
         if principal.subject().is_some() {
             let why = "A signed link has no room for your roles. Create one with POST /-/links.";
             return Err(Error::Conflict("signed-link", why.to_owned()));
@@ -136,7 +136,8 @@ impl Service {
     ) -> Result<(), Error> {
         let contents = token.contents;
         let is_admin = self.allows(principal, Action::ManageAccess, Resource::Node);
-        if self.creator(principal)? != contents.creator && !is_admin {
+        let own = self.heir_of(self.creator(principal)?)?;
+        if own != self.heir_of(contents.creator)? && !is_admin {
             return Err(principal.refusal(Action::ManageAccess).into());
         }
 
@@ -262,10 +263,10 @@ impl Service {
         }
     }
 
-    /// Returns the key that has created a link, if it is still valid. The caller has checked that
-    /// the alias of a configured key is not revoked.
+    /// Returns the key that has created a link, or its last successor, if that is still valid. The
+    /// caller has checked that the alias of a configured key is not revoked.
     async fn identity_of(&self, creator: Creator) -> Result<Result<Identity, Invalid>, Error> {
-        Ok(match creator {
+        Ok(match self.heir_of(creator)? {
             Creator::AdminKey(_) => Ok(Identity::Admin),
             Creator::RootKey(_) => Ok(Identity::Root),
             Creator::Issued(id) => self
@@ -275,6 +276,31 @@ impl Service {
                 .map(Identity::Issued),
             Creator::Subject(_) => Err(Invalid::Unknown),
         })
+    }
+
+    /// Returns the key that has the links of `creator` now, after all rotations.
+    fn heir_of(&self, creator: Creator) -> Result<Creator, Error> {
+        let Creator::Issued(id) = creator else {
+            return Ok(creator);
+        };
+        Ok(Creator::Issued(self.driver.access()?.ledger().heir(id)))
+    }
+
+    /// Returns the name under which a new link or invitation records the principal's key. Fails if
+    /// another node has replaced that key, because the link would not work.
+    pub(crate) fn live_creator(&self, principal: &Principal) -> Result<Creator, Error> {
+        let creator = self.creator(principal)?;
+        let is_revoked = self
+            .driver
+            .access()?
+            .ledger()
+            .is_revoked(creator.id(), NEVER);
+        if is_revoked && matches!(creator, Creator::RootKey(_)) {
+            let why = "This root key was replaced at another node, which has ended its links. \
+                       Restart this node, with the new root key.";
+            return Err(Error::Conflict("root-key-replaced", why.to_owned()));
+        }
+        Ok(creator)
     }
 
     /// Checks that the principal may share what a link would open. The rights to get and to list do
@@ -333,7 +359,9 @@ impl Service {
     /// Returns whether the principal can have a signed link to a blob that it has just uploaded.
     pub fn signs_links_for(&self, principal: &Principal) -> bool {
         let may_share = self.authorize_unless_denied(principal, Action::Share, Resource::Node);
-        principal.subject().is_none() && may_share.is_ok()
+        let is_replaced =
+            matches!(principal.identity, Identity::Root) && self.live_creator(principal).is_err();
+        principal.subject().is_none() && may_share.is_ok() && !is_replaced
     }
 
     /// Returns the target of a new link: the value by which the link identifies what it shares.

@@ -1,5 +1,6 @@
 //! Principals: who sent a request, and in which circumstances.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use gossip_cdn_protocol::model::grant::identity::Subject;
@@ -26,6 +27,20 @@ pub struct Principal {
     pub temporary: Option<Arc<TemporaryTerms>>,
     /// Without these, a condition on them allows nothing, and denies all that it can.
     pub(super) circumstances: Option<Arc<Circumstances>>,
+    /// Where the request comes from, for the audit trail.
+    pub(crate) origin: Origin,
+}
+
+/// Where a request comes from.
+#[derive(Debug, Clone, Default)]
+pub(crate) enum Origin {
+    /// The node itself.
+    #[default]
+    Node,
+    /// A client with that address.
+    Client(IpAddr),
+    /// The lifecycle rule with that id.
+    Rule(Arc<str>),
 }
 
 /// The sender of a request, as far as its credential proves it.
@@ -107,6 +122,24 @@ impl Principal {
             identity,
             temporary: None,
             circumstances: None,
+            origin: Origin::Node,
+        }
+    }
+
+    /// Returns the node as it applies the lifecycle rule with that id.
+    pub(crate) fn of_rule(id: &str) -> Self {
+        Self {
+            origin: Origin::Rule(id.into()),
+            ..Self::ADMIN
+        }
+    }
+
+    /// Adds the address of the client.
+    #[must_use]
+    pub fn at(self, address: IpAddr) -> Self {
+        Self {
+            origin: Origin::Client(address),
+            ..self
         }
     }
 

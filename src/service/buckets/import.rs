@@ -13,6 +13,7 @@ use gossip_cdn_store::{KeyQuery, ListedObject};
 use super::BucketConfig;
 use crate::auth::Principal;
 use crate::barriers::Freshness;
+use crate::consequences::Review;
 use crate::multipart::NamedUpload;
 use crate::{Error, Service};
 
@@ -42,7 +43,9 @@ impl Service {
             });
             Ok(())
         };
-        self.buckets.configure(bucket, store_state).await?;
+        self.buckets
+            .configure(&Review::by_node(), bucket, store_state)
+            .await?;
 
         if !state.is_running {
             self.abort_imported_uploads(bucket).await?;

@@ -13,6 +13,7 @@ use gossip_cdn_schema::status::KeyStanding;
 use tokio::time::sleep;
 
 use crate::buckets::BucketConfig;
+use crate::consequences::Review;
 use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
@@ -91,7 +92,8 @@ impl Service {
         let mut after = before.clone();
         encrypt(&mut after)?;
         if after != before {
-            self.change_owner_settings(encrypt).await?;
+            self.change_owner_settings(&Review::by_node(), encrypt)
+                .await?;
         }
         Ok(())
     }
@@ -109,7 +111,9 @@ impl Service {
             let mut after = bucket.config.clone();
             encrypt(&mut after)?;
             if after != bucket.config {
-                self.buckets.configure(&bucket.name, encrypt).await?;
+                self.buckets
+                    .configure(&Review::by_node(), &bucket.name, encrypt)
+                    .await?;
             }
         }
         Ok(())

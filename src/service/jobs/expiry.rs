@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Standing};
+use gossip_cdn_protocol::model::bucket::lifecycle::{Lifecycle, Rule, Standing};
 use gossip_cdn_protocol::model::condition::Cause;
 use gossip_cdn_protocol::model::object::archive;
 use gossip_cdn_protocol::model::object::edit::{Edit, EditKind};
@@ -357,7 +357,7 @@ impl Sweep<'_> {
                 .object()
                 .map(|object| object.tags.clone())
                 .unwrap_or_default();
-            let Some((expiry, _rule)) = rules.expiry(key, listed.size, &tags, standing) else {
+            let Some((expiry, rule)) = rules.expiry(key, listed.size, &tags, standing) else {
                 continue;
             };
 
@@ -372,7 +372,10 @@ impl Sweep<'_> {
                 check_times.push(expiry);
             } else if !self.is_in_charge {
                 check_times.push(self.retry_time());
-            } else if let Some(retry) = self.expire(bucket, listed, &version, standing).await? {
+            } else if let Some(retry) = self
+                .expire(bucket, rule, listed, &version, standing)
+                .await?
+            {
                 check_times.push(retry);
             }
         }
@@ -388,6 +391,7 @@ impl Sweep<'_> {
     async fn expire(
         &self,
         bucket: &str,
+        rule: &Rule,
         listed: &ListedObject,
         version: &Version,
         standing: Standing,
@@ -398,11 +402,10 @@ impl Sweep<'_> {
             ..if_unchanged(version.stamp)
         };
 
+        let author = Principal::of_rule(&rule.id);
         if matches!(standing, Standing::Current(_)) {
             let blob = buckets.id(bucket, &listed.key);
-            let result = buckets
-                .delete(&Principal::ADMIN, bucket, blob, &options)
-                .await;
+            let result = buckets.delete(&author, bucket, blob, &options).await;
             self.record(result)?;
         } else {
             let clearance = Clearance {
@@ -422,7 +425,7 @@ impl Sweep<'_> {
                 action: EditKind::Destroy(listed.id),
                 clearance,
             };
-            self.record(buckets.submit(&Principal::ADMIN, edit, &options).await)?;
+            self.record(buckets.submit(&author, edit, &options).await)?;
         }
         self.service.blobs.counts.expired.inc();
         Ok(None)

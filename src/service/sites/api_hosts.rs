@@ -16,6 +16,7 @@ use gossip_cdn_schema::site::admin::HostsChange;
 use gossip_cdn_server::guard::normal;
 use tokio::time::{sleep, timeout};
 
+use crate::consequences::Review;
 use crate::{Error, Service};
 
 /// How long the first response under a new name waits for the name to be saved. The wait is
@@ -37,11 +38,17 @@ impl Service {
     }
 
     /// Adds and removes host names of the API, atomically.
-    pub async fn change_api_hosts(&self, change: &HostsChange) -> Result<(), Error> {
+    pub async fn change_api_hosts(
+        &self,
+        review: &Review,
+        change: &HostsChange,
+    ) -> Result<(), Error> {
         self.catch_up_on_sites().await?;
         self.save_used_hosts().await?;
-        self.change_owner_settings(|settings| self.edit_api_hosts(&mut settings.hosts, change))
-            .await?;
+        self.change_owner_settings(review, |settings| {
+            self.edit_api_hosts(&mut settings.hosts, change)
+        })
+        .await?;
         Ok(self.refresh_sites()?)
     }
 
@@ -126,7 +133,7 @@ impl Service {
             return Ok(());
         }
 
-        self.change_owner_settings(|settings| {
+        self.change_owner_settings(&Review::by_node(), |settings| {
             // This reads the current names and not the snapshot. Another attempt may have saved a
             // name meanwhile, and an admin may have removed it since.
             settings.hosts.merge(&unsaved_hosts.lock());

@@ -76,6 +76,7 @@ impl Digest {
         digest.add_table(view, tables::UNFINISHED)?;
         digest.add_table(view, tables::EVENTS)?;
         digest.add_table(view, tables::LINKS)?;
+        digest.add_table(view, tables::AUDIT)?;
         digest.add_table(view, tables::ENCRYPTED_SIZES)?;
         digest.add_table(view, tables::COLLECTABLE)?;
 

@@ -16,6 +16,7 @@ use std::ops::RangeInclusive;
 
 use gossip_cdn_protocol::model::grant::stored_link::StoredLink;
 use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::owner::audit::AuditBatch;
 use gossip_cdn_protocol::{BlobId, Payload, Record};
 use icu_normalizer::DecomposingNormalizerBorrowed;
 use icu_normalizer::properties::CanonicalCombiningClassMapBorrowed;
@@ -212,7 +213,7 @@ fn index_record(
 }
 
 /// Adds or removes the index row of a hidden record, if it is an unfinished upload, a part, a batch
-/// of events or a link.
+/// of events or of the audit trail, or a link.
 fn index_hidden_record(rows: &mut impl IndexRows, action: Action, blob: BlobId, record: &Record) {
     if let Some(key) = unfinished::index_key(blob, record) {
         rows.apply(action, tables::UNFINISHED, &key, ());
@@ -222,6 +223,9 @@ fn index_hidden_record(rows: &mut impl IndexRows, action: Action, blob: BlobId, 
     }
     if StoredLink::of(record).is_ok() {
         rows.apply(action, tables::LINKS, blob.0.as_bytes(), ());
+    }
+    if AuditBatch::of(record).is_some() {
+        rows.apply(action, tables::AUDIT, blob.0.as_bytes(), ());
     }
 }
 

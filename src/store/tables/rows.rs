@@ -236,6 +236,7 @@ fn clear_derived_tables(transaction: &WriteTransaction) -> Result<(), Error> {
     transaction.delete_table(tables::UNFINISHED.definition)?;
     transaction.delete_table(tables::EVENTS.definition)?;
     transaction.delete_table(tables::LINKS.definition)?;
+    transaction.delete_table(tables::AUDIT.definition)?;
     transaction.delete_table(tables::ENCRYPTED_SIZES.definition)?;
     transaction.delete_table(tables::COLLECTABLE.definition)?;
     transaction.delete_table(tables::SUMMARY.definition)?;

@@ -34,6 +34,8 @@ fn issue(world: &mut World, host: usize, expulsions: usize) -> KeyId {
         issuer,
         expulsions,
         owner_key: World::founder().secret().network_key().fingerprint(),
+        author: None,
+        inherited_name: None,
     };
     change(world, host, LedgerChange::Issue(Box::new(key)));
     id

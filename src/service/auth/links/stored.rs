@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::join_all;
 use gossip_cdn_platform::clock;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::ContentHash;
@@ -21,12 +21,12 @@ use gossip_cdn_protocol::model::grant::{
     Creator, Invalid, MAX_NAME, MAX_SECRET, Secret, is_key_name,
 };
 use gossip_cdn_protocol::model::owner::system::SystemRecord;
-use gossip_cdn_schema::keys::path_of;
 
 use super::{LinkVisit, folder_length};
 use crate::auth::{Denial, Identity, LinkAccess, Principal, Resource, Shared};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
+use crate::consequences::link_fact;
 use crate::{Error, Service};
 
 /// The maximum number of links of an owner: about 5 MB on each node. Concurrent requests can each
@@ -55,12 +55,6 @@ pub struct LinkOptions {
 struct LinkRights {
     creator: Creator,
     is_admin: bool,
-}
-
-impl LinkRights {
-    fn may_manage(&self, link: &StoredLink) -> bool {
-        self.is_admin || link.creator == self.creator
-    }
 }
 
 impl LinkOptions {
@@ -131,7 +125,8 @@ impl Service {
             let blob = secret.id().blob(self.buckets.owner);
             subject = Some(self.encryption.keyring()?.encrypt(blob, creator)?);
         }
-        let link = StoredLink {
+        let mut link = StoredLink {
+            authors: None,
             subject,
             digest: secret.digest(),
             seed,
@@ -139,7 +134,7 @@ impl Service {
             folder: folder_length(shared)?,
             path,
             name,
-            creator: self.creator(principal)?,
+            creator: self.live_creator(principal)?,
             generation: self.key_generation()?,
             created: self.now(),
             until,
@@ -151,6 +146,9 @@ impl Service {
             quota,
             used: 0,
         };
+        let blob = link.id().blob(self.buckets.owner);
+        let facts = [link_fact(&link)];
+        link.authors = self.blobs.sign_facts(blob, None, principal, &[], &facts);
         self.write_link(link.clone(), Precondition::Absent).await?;
         Ok((link, secret))
     }
@@ -168,7 +166,7 @@ impl Service {
 
         let mut links = Vec::new();
         for (link, validity) in self.checked_links().await? {
-            if validity.is_ok() && rights.may_manage(&link) {
+            if validity.is_ok() && self.may_manage(&rights, &link)? {
                 // The derived secret is wrong if the link got a random one, or was made under
                 // another network secret.
                 let secret = self
@@ -186,7 +184,7 @@ impl Service {
         let rights = self.link_rights(principal)?;
         self.barriers.pass().await?;
         match self.stored_link(id)? {
-            Ok(link) if rights.may_manage(&link) => self.delete_link(id).await,
+            Ok(link) if self.may_manage(&rights, &link)? => self.delete_link(id).await,
             Ok(_) => Err(principal.refusal(Action::ManageAccess).into()),
             Err(Invalid::Revoked) => Ok(()),
             Err(_) => Err(Error::NotFound(
@@ -196,40 +194,11 @@ impl Service {
         }
     }
 
-    /// Fails if the bucket has no site yet, and a link accepts uploads into it. Adding a site would
-    /// stop that link, because a site's bucket accepts no uploads by links.
-    pub fn check_no_upload_link<'a>(
-        &'a self,
-        bucket: &'a str,
-    ) -> LocalBoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.check_no_upload_link_unboxed(bucket))
-    }
-
-    /// Fails if a valid link accepts uploads into a bucket that is about to get its first site.
-    async fn check_no_upload_link_unboxed(&self, bucket: &str) -> Result<(), Error> {
-        let would_get_site = self
-            .buckets
-            .bucket(bucket)?
-            .is_some_and(|bucket| bucket.config.site.is_none());
-        if !would_get_site {
-            return Ok(());
-        }
-
-        let bucket_path = path_of(bucket, "");
-        for (link, validity) in self.checked_links().await? {
-            // Only a link with a quota accepts uploads.
-            let accepts_uploads = validity.is_ok() && link.quota.is_some();
-            if accepts_uploads && link.path.starts_with(&bucket_path) {
-                let id = link.id();
-                let why = format!(
-                    "A site would stop the link that takes uploads into {}. Give the site another \
-                     name, or run `gossip-cdn share revoke {id}` first.",
-                    link.path
-                );
-                return Err(Error::Conflict("upload-link", why));
-            }
-        }
-        Ok(())
+    /// Returns all links of the owner that work now.
+    pub(crate) async fn valid_links(&self) -> Result<Vec<StoredLink>, Error> {
+        let links = self.checked_links().await?.into_iter();
+        let valid = links.filter(|(_, validity)| validity.is_ok());
+        Ok(valid.map(|(link, _)| link).collect())
     }
 
     /// Returns the proof that a client can send instead of a link's password; `None` if the link is
@@ -319,7 +288,12 @@ impl Service {
     /// Returns the name of the person who has created a link, if one has, and this node can read
     /// it.
     pub fn person_behind(&self, link: &StoredLink) -> Option<String> {
-        Some(self.subject_of(link).ok()??.ok()?.name)
+        Some(self.subject_behind(link)?.name)
+    }
+
+    /// Returns the person whom [`Self::person_behind`] names.
+    pub(crate) fn subject_behind(&self, link: &StoredLink) -> Option<Subject> {
+        self.subject_of(link).ok()??.ok()
     }
 
     /// Returns the person who has created a link, unless one of their roles has ended; `None` if a
@@ -378,6 +352,10 @@ impl Service {
             creator: self.creator(principal)?,
             is_admin: self.allows(principal, Action::ManageAccess, Resource::Node),
         })
+    }
+
+    fn may_manage(&self, rights: &LinkRights, link: &StoredLink) -> Result<bool, Error> {
+        Ok(rights.is_admin || self.heir_of(link.creator)? == self.heir_of(rights.creator)?)
     }
 
     /// Reads all links of the owner, each with whether it is valid now.

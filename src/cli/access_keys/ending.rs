@@ -1,0 +1,99 @@
+//! The commands that end an access key: `key revoke` and `key rotate`.
+
+use awc::http::Method;
+use clap::Args;
+use gossip_cdn_schema::access::AccessKeyResponse;
+use gossip_cdn_schema::access::consequences::Topic;
+use gossip_cdn_schema::keys::escaped;
+use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::time::Span;
+
+use super::review::{grant_table, made_by};
+use super::variables_of;
+use crate::client::Client;
+use crate::error::Tally;
+use crate::files::remove::delete;
+use crate::screen::{Screen, Verbatim, printable};
+use crate::{Connection, Outcome};
+
+/// Arguments of `key revoke`.
+#[derive(Debug, Args)]
+pub(super) struct RevokeArgs {
+    /// Key ids, as shown by `gossip-cdn key ls`
+    #[arg(required = true, value_name = "ID")]
+    ids: Vec<String>,
+    /// Also revoke the keys that they have issued, and so on, without asking
+    #[arg(long)]
+    with_issued: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `key rotate`.
+#[derive(Debug, Args)]
+pub(super) struct RotateArgs {
+    /// The key's id, as shown by `gossip-cdn key ls`
+    id: String,
+    /// How long the old key still works
+    #[arg(long, value_name = "TIME", default_value = "24h")]
+    overlap: Span,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Revokes keys. Then lists what they have made that outlives them, and offers to revoke the keys
+/// among that. A revocation never waits for this list, which needs a majority.
+pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    let mut tally = revoke_all(screen, &client, &arguments.ids).await?;
+    for id in &arguments.ids {
+        let id_text = printable(id);
+        let grants = match made_by(&client, id).await {
+            Ok(grants) => grants,
+            Err(error) if arguments.with_issued => return Err(error),
+            Err(_) => {
+                screen.note(&format!(
+                    "cannot list now what {id_text} has made; try `gossip-cdn access --created-by \
+                     {id_text}` later"
+                ));
+                continue;
+            }
+        };
+        if grants.is_empty() {
+            continue;
+        }
+        screen.note(&format!(
+            "this outlives {id_text}:\n{}",
+            grant_table(&grants).trim_end()
+        ));
+
+        let keys = grants.into_iter().filter(|grant| grant.kind == Topic::Key);
+        let keys = Vec::from_iter(keys.map(|grant| grant.name));
+        let question = format!("Revoke the {} too?", counted(keys.len(), "key"));
+        if !keys.is_empty() && (arguments.with_issued || screen.confirm(&question)) {
+            tally = tally.and(revoke_all(screen, &client, &keys).await?);
+        }
+    }
+    Ok(tally)
+}
+
+async fn revoke_all(screen: &Screen, client: &Client, ids: &[String]) -> Outcome {
+    delete(screen, client, "/-/keys", ids.iter().map(|id| escaped(id))).await
+}
+
+/// Issues the successor of a key, and prints its id and its secret.
+pub(super) async fn rotate(screen: &Screen, arguments: RotateArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    let seconds = arguments.overlap.0.as_secs();
+    let path = format!(
+        "/-/keys/{}/rotation?overlap={seconds}",
+        escaped(&arguments.id)
+    );
+    let key: Verbatim<AccessKeyResponse> = client.change(Method::POST, &path).await?;
+    screen.show(&key.json, &variables_of(&key.read))?;
+    screen.note(
+        "The secret is shown only once. The new key has the rights and the links of the old one. \
+         `gossip-cdn key ls` shows until when that works, and when it was last used.",
+    );
+    Ok(Tally::default())
+}

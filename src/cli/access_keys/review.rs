@@ -1,0 +1,148 @@
+//! The commands `access` and `audit`: who can reach what, and who has done what.
+
+use clap::Args;
+use gossip_cdn_schema::access::review::{AuditEntry, AuditResponse, GrantResponse, GrantsResponse};
+use gossip_cdn_schema::plural::counted;
+use serde_json::json;
+
+use crate::client::{Client, with_query};
+use crate::error::{CommandError, Tally};
+use crate::screen::{Screen, printable, table};
+use crate::{Connection, Outcome};
+
+/// Arguments of `access`.
+#[derive(Debug, Args)]
+pub struct AccessArgs {
+    /// Only what may reach this bucket or folder
+    #[arg(value_name = "BUCKET[/PREFIX]")]
+    path: Option<String>,
+    /// Only what this key has made, or a key that it has issued
+    #[arg(long, value_name = "KEY")]
+    created_by: Option<String>,
+    /// Only what was made or changed since then, such as 2d or 2027-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Also read all objects, and list those with a public ACL, whoever has set it and when
+    #[arg(long)]
+    files: bool,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `audit`.
+#[derive(Debug, Args)]
+pub struct AuditArgs {
+    /// Only entries about this bucket, folder, file or GUID
+    path: Option<String>,
+    /// Only entries of this key or person
+    #[arg(long, value_name = "KEY")]
+    key: Option<String>,
+    /// Only entries since then, such as 2d or 2027-01-31T12:00:00Z
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Only entries before then
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+    /// Print at most the latest N entries, up to 100000
+    #[arg(long, value_name = "N", default_value_t = 1000)]
+    limit: usize,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Runs `access`: prints the grants.
+pub(crate) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    let query = [
+        ("path", arguments.path),
+        ("created_by", arguments.created_by),
+        ("since", arguments.since),
+        ("files", arguments.files.then(|| "true".to_owned())),
+    ];
+    let response: GrantsResponse = client.json(&with_query("/-/access", &query)).await?;
+    screen.show(&json!(response), &grant_table(&response.grants))?;
+    Ok(Tally::default())
+}
+
+/// Returns the grants that the key `id` has made, itself or through the keys that it has issued.
+pub(super) async fn made_by(client: &Client, id: &str) -> Result<Vec<GrantResponse>, CommandError> {
+    let path = with_query("/-/access", &[("created_by", Some(id.to_owned()))]);
+    Ok(client.json::<GrantsResponse>(&path).await?.grants)
+}
+
+pub(super) fn grant_table(grants: &[GrantResponse]) -> String {
+    let heading = ["KIND", "NAME", "CREATED", "BY", "GRANT"];
+    let mut rows = vec![heading.map(String::from).to_vec()];
+    for grant in grants {
+        rows.push(vec![
+            grant.kind.name(),
+            grant.name.clone(),
+            to_the_second(grant.created.as_deref()),
+            grant.created_by.clone().unwrap_or_else(|| "-".to_owned()),
+            grant.text.clone(),
+        ]);
+    }
+    table(&rows)
+}
+
+/// Shortens a time in RFC 3339 by its milliseconds. A missing time is a dash.
+pub(super) fn to_the_second(time: Option<&str>) -> String {
+    match time.and_then(|time| time.split_once('.')) {
+        Some((seconds, _)) => format!("{seconds}Z"),
+        None => time.unwrap_or("-").to_owned(),
+    }
+}
+
+/// Runs `audit`: prints the latest entries of the audit trail, the oldest first.
+pub(crate) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
+    let client = arguments.connection.admin().await?;
+    let query = [
+        ("path", arguments.path),
+        ("key", arguments.key),
+        ("since", arguments.since),
+        ("until", arguments.until),
+        ("limit", Some(arguments.limit.to_string())),
+    ];
+    let trail: AuditResponse = client.json(&with_query("/-/audit", &query)).await?;
+    if screen.is_json {
+        for entry in &trail.entries {
+            screen.show(&json!(entry), "")?;
+        }
+    } else {
+        let heading = ["TIME", "ACTOR", "ADDRESS", "RESULT", "ACTION"];
+        let mut rows = vec![heading.map(String::from).to_vec()];
+        rows.extend(trail.entries.iter().map(row_of));
+        screen.raw(&table(&rows))?;
+    }
+
+    if trail.has_more {
+        screen.note("there are earlier entries; narrow the search, or use --until or --limit");
+    }
+    if trail.unreadable > 0 {
+        let batches = counted(trail.unreadable, "part");
+        let why =
+            format!("this node lacks the key of {batches} of the trail; see `gossip-cdn doctor`");
+        return Err(CommandError::Failed(printable(&why)));
+    }
+    Ok(Tally::default())
+}
+
+fn row_of(entry: &AuditEntry) -> Vec<String> {
+    let mut action = entry.action.clone();
+    if !action.contains(&format!("/{}", entry.object)) && !entry.object.is_empty() {
+        action += &format!(" {}", entry.object);
+    }
+    let consequences = Vec::from_iter(entry.consequences.iter().map(|it| it.text.as_str()));
+    if !consequences.is_empty() {
+        action += &format!(": {}", consequences.join("; "));
+    } else if !entry.detail.is_empty() {
+        action += &format!(": {}", entry.detail);
+    }
+    vec![
+        to_the_second(Some(&entry.time)),
+        entry.actor.clone(),
+        entry.address.map_or("-".to_owned(), |it| it.to_string()),
+        entry.result.clone(),
+        action,
+    ]
+}

@@ -1,0 +1,94 @@
+//! Searches the audit trail of all nodes. The caller has checked that the client may manage access.
+
+use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_schema::access::review::AuditResponse;
+use gossip_cdn_schema::time::rfc3339;
+
+use super::batches::entries_of;
+use super::{AuditEntry, Section};
+use crate::{Error, Service};
+
+/// Which entries to find. A gap matches any path and key.
+#[derive(Debug)]
+pub struct AuditQuery {
+    /// Only those about this bucket, folder, object or GUID; empty for all.
+    pub path: String,
+    /// Only those of this actor.
+    pub key: Option<String>,
+    /// Only those from this time on.
+    pub since: WallTime,
+    /// Only those before this time.
+    pub until: WallTime,
+    /// The most entries to return.
+    pub limit: usize,
+}
+
+impl AuditQuery {
+    fn matches(&self, entry: &AuditEntry) -> bool {
+        let is_about_path =
+            self.covers(&entry.object) || entry.consequences.iter().any(|it| self.covers(&it.path));
+        let is_of_key = self.key.as_ref().is_none_or(|key| *key == entry.actor);
+        (is_about_path && is_of_key) || entry.action == "gap"
+    }
+
+    /// Returns whether `object` is the query's path, or is below it.
+    fn covers(&self, object: &str) -> bool {
+        let path = self.path.trim_matches('/');
+        let is_below = |rest: &str| rest.is_empty() || rest.starts_with('/');
+        path.is_empty() || object.strip_prefix(path).is_some_and(is_below)
+    }
+}
+
+impl Service {
+    /// Returns the latest entries that match `query`. Those of other nodes arrive within seconds.
+    pub async fn search_trail(&self, query: AuditQuery) -> Result<AuditResponse, Error> {
+        self.require_locked()?;
+        self.save_trail().await;
+        let batches = self.blobs.batches().await?;
+        let keyring = self.encryption.keyring()?;
+        let owner = self.buckets.owner;
+
+        let search = move || {
+            // These texts sort like the times that they stand for.
+            let period = rfc3339(query.since)..rfc3339(query.until);
+            let mut latest_first: Vec<AuditEntry> = Vec::new();
+            let mut unreadable = 0;
+            for batch in batches.iter().filter(|batch| batch.last >= query.since) {
+                let last_needed = latest_first.get(query.limit);
+                if last_needed.is_some_and(|entry| entry.time > rfc3339(batch.last)) {
+                    break;
+                }
+                let Some(entries) = entries_of(batch, owner, &keyring) else {
+                    unreadable += 1;
+                    continue;
+                };
+                let entries = entries.into_iter().rev().map(|(entry, _)| entry);
+                let is_wanted = |it: &AuditEntry| period.contains(&it.time) && query.matches(it);
+                latest_first.extend(entries.filter(is_wanted));
+                latest_first.sort_by(|one, other| other.time.cmp(&one.time));
+                latest_first.truncate(query.limit + 1);
+            }
+            let has_more = latest_first.len() > query.limit;
+            latest_first.truncate(query.limit);
+            latest_first.reverse();
+            AuditResponse {
+                entries: latest_first,
+                has_more,
+                unreadable,
+            }
+        };
+        spawn_blocking(search).await.map_err(|_| Error::Stopped)
+    }
+
+    /// Saves the entries that wait at this node. Returns whether none is left.
+    pub(super) async fn save_trail(&self) -> bool {
+        let mut is_saved = true;
+        for section in Section::ALL {
+            if self.blobs.has_unsaved(section).await {
+                is_saved &= self.blobs.save_section(section).await;
+            }
+        }
+        is_saved
+    }
+}

@@ -1,0 +1,187 @@
+//! The job of the audit trail. It saves the waiting entries, records gaps, counts the shares of the
+//! keys, and removes old batches.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, mem};
+
+use gossip_cdn_platform::file::replace;
+use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::object::lock::DAY;
+use gossip_cdn_protocol::model::owner::audit::AuditBatch;
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use super::Section;
+use super::batches::entries_of;
+use crate::auth::Principal;
+use crate::blobs::WriteOptions;
+use crate::{Error, Service};
+
+/// The file in the data folder that exists from a start until all entries are saved at a stop.
+const RUNNING: &str = "audit-running";
+/// How often waiting entries are saved.
+const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the shares are counted, and old batches are removed.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// How long entries stay, in milliseconds.
+const KEPT: u64 = 90 * DAY;
+
+/// The bytes of each actor in each batch of changes, with the length that the batch had then.
+type Counted = BTreeMap<Uuid, (u32, BTreeMap<String, u64>)>;
+
+/// Returns how many bytes of lines a section keeps. The shares of the keys bound the changes.
+fn bound_of(section: Section) -> u64 {
+    match section {
+        Section::Changes => u64::MAX,
+        // About a million deletes, which take a tenth of that on the disk.
+        Section::Deletes => 192 << 20,
+        Section::Routine => 32 << 20,
+    }
+}
+
+impl Service {
+    /// Keeps the trail of the node whose data folder is `folder`. Returns only at an open node.
+    pub async fn keep_trail(&self, folder: &Path) {
+        if !self.blobs.trail.0.is_kept {
+            return;
+        }
+        let marker = folder.join(RUNNING);
+        if marker.exists() {
+            let why = "The node did not stop cleanly. Its last deletes and sign-ins before this \
+                       start may be missing.";
+            self.record_gap(why.to_owned()).await;
+        } else if let Err(error) = replace(&marker, &marker.with_extension("new"), b"") {
+            tracing::warn!("the audit trail cannot show a gap after the next crash: {error}");
+        }
+
+        let mut counted = Counted::new();
+        let mut next_upkeep = Instant::now();
+        loop {
+            sleep(SAVE_INTERVAL).await;
+            if self.save_trail().await {
+                self.record_dropped().await;
+            }
+            self.save_uses_of_keys().await;
+            if Instant::now() >= next_upkeep {
+                next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+                if let Err(error) = self.tidy_trail(&mut counted).await {
+                    let (_, _, why) = error.describe();
+                    tracing::debug!("cannot tidy the audit trail; trying again later: {why}");
+                }
+            }
+        }
+    }
+
+    /// Saves the last entries of a node that stops. The next start then records no gap.
+    pub async fn close_trail(&self, folder: &Path) {
+        self.record_dropped().await;
+        self.save_uses_of_keys().await;
+        if self.save_trail().await {
+            // If the file stays, the trail merely shows a gap where there is none.
+            fs::remove_file(folder.join(RUNNING)).ok();
+        }
+    }
+
+    async fn record_dropped(&self) {
+        let mut dropped = 0;
+        for waiting in self.blobs.trail.0.waiting.lock().values_mut() {
+            dropped += mem::take(&mut waiting.dropped);
+        }
+        if dropped > 0 {
+            let why = format!("The node could not save {dropped} entries in time.");
+            self.record_gap(why).await;
+        }
+    }
+
+    /// Removes the batches that are too old or beyond their bound, and counts the others. Any node
+    /// removes those of all nodes, because their own may be gone.
+    async fn tidy_trail(&self, counted: &mut Counted) -> Result<(), Error> {
+        let batches = self.blobs.batches().await?;
+        let (kept, surplus) = split_surplus(batches, self.reached_time());
+        for batch in surplus {
+            let blob = AuditBatch::blob(batch.id, self.buckets.owner);
+            let options = WriteOptions::default();
+            self.blobs.delete(&Principal::ADMIN, blob, &options).await?;
+        }
+
+        let keyring = self.encryption.keyring()?;
+        let owner = self.buckets.owner;
+        let mut earlier = mem::take(counted);
+        let count = move || {
+            let mut counted = Counted::new();
+            for batch in kept.iter().filter(|it| it.section == Section::Changes) {
+                let known = earlier.remove(&batch.id);
+                let known = known.filter(|(bytes, _)| *bytes == batch.bytes);
+                let count = || {
+                    let mut shares = BTreeMap::new();
+                    for (entry, bytes) in entries_of(batch, owner, &keyring).unwrap_or_default() {
+                        *shares.entry(entry.actor).or_default() += bytes as u64;
+                    }
+                    (batch.bytes, shares)
+                };
+                counted.insert(batch.id, known.unwrap_or_else(count));
+            }
+            counted
+        };
+        *counted = spawn_blocking(count).await.map_err(|_| Error::Stopped)?;
+
+        let mut shares = BTreeMap::new();
+        for (actor, bytes) in counted.values().flat_map(|(_, shares)| shares) {
+            *shares.entry(actor.clone()).or_default() += bytes;
+        }
+        *self.blobs.trail.0.shares.lock() = shares;
+        Ok(())
+    }
+}
+
+/// Splits `batches`, the latest first, into those that stay and those that go. Nothing expires
+/// unless the time `now` is certain.
+fn split_surplus(
+    batches: Vec<AuditBatch>,
+    now: Option<WallTime>,
+) -> (Vec<AuditBatch>, Vec<AuditBatch>) {
+    let mut sizes = BTreeMap::<Section, u64>::new();
+    batches.into_iter().partition(|batch| {
+        let size = sizes.entry(batch.section).or_default();
+        *size += u64::from(batch.bytes);
+        let has_expired = now.is_some_and(|now| batch.last.0.saturating_add(KEPT) < now.0);
+        *size <= bound_of(batch.section) && !has_expired
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use gossip_cdn_protocol::model::encryption::Encrypted;
+
+    use super::*;
+
+    fn batch(section: Section, day: u64, megabytes: u32) -> AuditBatch {
+        AuditBatch {
+            id: Uuid::from_u128(day.into()),
+            section,
+            last: WallTime(day * DAY),
+            bytes: megabytes << 20,
+            lines: Encrypted::from_bytes(&[0; 64]).unwrap(),
+        }
+    }
+
+    #[test]
+    fn a_flood_of_deletes_pushes_out_only_deletes_and_age_needs_a_certain_time() {
+        let batches = vec![
+            batch(Section::Deletes, 100, 150),
+            batch(Section::Deletes, 99, 150),
+            batch(Section::Routine, 98, 1),
+            batch(Section::Changes, 10, 1000),
+            batch(Section::Changes, 9, 1),
+        ];
+        let removed = |now| {
+            let (_, surplus) = split_surplus(batches.clone(), now);
+            Vec::from_iter(surplus.iter().map(|batch| batch.last.0 / DAY))
+        };
+        assert_eq!(removed(None), [99]);
+        assert_eq!(removed(Some(WallTime(100 * DAY))), [99, 9]);
+    }
+}

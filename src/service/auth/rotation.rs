@@ -1,0 +1,97 @@
+//! Replaces an access key without an interruption, and notes when each key was last used.
+
+use std::collections::BTreeMap;
+
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
+use gossip_cdn_protocol::model::grant::{IssuedKey, KeyId};
+use parking_lot::RwLock;
+
+use super::keys::{random_key_id, random_secret};
+use crate::consequences::{Review, key_fact};
+use crate::{Error, Service};
+
+/// An hour in milliseconds.
+const HOUR: u64 = 3600 * 1000;
+
+/// The hour in which each issued key was last used at this node.
+#[derive(Debug, Default)]
+pub(super) struct KeyUses(RwLock<BTreeMap<KeyId, WallTime>>);
+
+impl Service {
+    /// Issues a successor of the key `public_id`, and lets that key expire in `overlap` seconds.
+    /// The successor has its rights, its name in policies, its links and what is left of its quota.
+    pub async fn rotate_key(
+        &self,
+        review: &Review,
+        public_id: &str,
+        overlap: u64,
+    ) -> Result<IssuedKey, Error> {
+        self.require_locked()?;
+        self.await_ledger().await?;
+        let access = self.driver.access()?;
+        let entry = access.ledger().find(public_id).ok();
+        let entry = entry.filter(|entry| !entry.key.is_signer());
+        let entry = entry.ok_or(LedgerError::Unknown)?;
+        if entry.rotation.is_some() {
+            return Err(LedgerError::Rotated.into());
+        }
+        if access.check_key(&entry.key, self.now()).is_err() {
+            let why = "This key no longer works, so it cannot be rotated. Create a new one.";
+            return Err(Error::Conflict("key-ended", why.to_owned()));
+        }
+
+        let until = match overlap {
+            0 => self.now(),
+            seconds => self.expiry(seconds)?,
+        };
+        let successor = IssuedKey {
+            id: random_key_id()?,
+            chosen_id: None,
+            secret: random_secret()?,
+            bytes: entry.bytes_left(),
+            issuer: self.id(),
+            author: Some(self.blobs.author(&review.author)),
+            inherited_name: Some(entry.key.username()),
+            ..entry.key.clone()
+        };
+        let scope = &successor.scope;
+        let begun = key_fact(&format!("that succeeds {public_id}"), scope).begins();
+        let ended = key_fact(public_id, scope).ends();
+        self.accept(review, begun.into_iter().chain(ended).collect())?;
+
+        let change = LedgerChange::Rotate(entry.key.id, until, Box::new(successor.clone()));
+        self.driver.change_ledger(change).await??;
+        Ok(successor)
+    }
+
+    /// Notes that a client has used the issued key `id` now.
+    pub(crate) fn note_use(&self, id: KeyId) {
+        let hour = WallTime(self.now().0 / HOUR * HOUR);
+        let uses = &self.auth.key_uses.0;
+        if uses.read().get(&id) != Some(&hour) {
+            uses.write().insert(id, hour);
+        }
+    }
+
+    /// Writes the uses to the ledger that it does not have yet: one for each key and hour at most.
+    pub(crate) async fn save_uses_of_keys(&self) {
+        let Ok(access) = self.driver.access() else {
+            return;
+        };
+        let mut unsaved = Vec::new();
+        self.auth.key_uses.0.write().retain(|id, hour| {
+            let Ok(entry) = access.ledger().entry(*id) else {
+                return false;
+            };
+            if entry.last_used < Some(*hour) {
+                unsaved.push(LedgerChange::Use(*id, *hour));
+            }
+            true
+        });
+        for change in unsaved {
+            // A use that was not saved is found again by the next call.
+            drop(self.driver.change_ledger(change).await);
+        }
+    }
+}

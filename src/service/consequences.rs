@@ -1,0 +1,157 @@
+//! What a change of settings exposes, deletes and ends (proposal 0089).
+//!
+//! Settings are taken apart into [`Fact`]s, such as a public prefix or a password. The consequences
+//! of a change are the difference between the facts before and after it. The list of who can reach
+//! what is the facts themselves.
+//!
+//! 1. Settings are destructured without `..`, so a new field does not compile until it is judged.
+//! 2. Every write of settings passes a [`Review`], and records the authors of its new facts.
+//! 3. A consequence may overstate a change, but never leaves out a part of it.
+//! 4. No text has a secret.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `bucket`, `site`, `owner`, `credentials` | the facts of each kind of settings |
+//! | `review` | which consequences need a confirmation |
+//! | `authors` | who has made each fact |
+//! | `grants` | the list of who can reach what |
+
+mod authors;
+mod bucket;
+mod credentials;
+mod grants;
+mod owner;
+mod review;
+mod site;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+pub use gossip_cdn_schema::access::consequences::{Consequence, Effect, Topic};
+use serde::Serialize;
+
+pub(crate) use self::bucket::changes_of_bucket;
+pub use self::credentials::{key_fact, link_fact};
+pub use self::grants::GrantQuery;
+pub use self::owner::identity_facts;
+pub use self::review::{Naming, Review};
+
+/// One thing that settings say.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fact {
+    kind: Kind,
+    topic: Topic,
+    /// The name of the bucket, or of the key, webhook or other thing that has this fact.
+    name: String,
+    /// The text with which all paths begin that it is about.
+    path: String,
+    /// A noun phrase, such as `public read access to photos/`.
+    text: String,
+    /// The values that the text leaves out, because they are secret or long.
+    detail: String,
+}
+
+/// What it means when a fact appears or disappears.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Kind {
+    /// Somebody gets something.
+    Grant,
+    /// Somebody is kept from something.
+    Restriction,
+    /// Files are deleted.
+    Deletion,
+    /// Files are protected. The number grows with the protection, and 0 means none.
+    Safeguard(u64),
+}
+
+impl Fact {
+    fn new(kind: Kind, topic: Topic, name: &str, path: &str, text: String) -> Self {
+        Self {
+            kind,
+            topic,
+            name: name.to_owned(),
+            path: path.to_owned(),
+            text,
+            detail: String::new(),
+        }
+    }
+
+    fn with_detail(self, detail: impl Serialize) -> Self {
+        let detail = serde_json::to_string(&detail).expect("settings are JSON");
+        Self { detail, ..self }
+    }
+
+    /// Returns whether `other` is this fact, perhaps with other details.
+    fn is_variant_of(&self, other: &Self) -> bool {
+        self.topic == other.topic && self.path == other.path && self.text == other.text
+    }
+
+    fn consequence(&self, effect: Effect, verb: &str) -> Consequence {
+        Consequence {
+            effect,
+            topic: self.topic,
+            path: self.path.clone(),
+            text: format!("{verb} {}", self.text),
+        }
+    }
+
+    /// Returns the consequence of this fact's beginning. A new protection needs no mention.
+    pub fn begins(&self) -> Option<Consequence> {
+        match self.kind {
+            Kind::Grant => Some(self.consequence(Effect::Exposes, "grants")),
+            Kind::Restriction => Some(self.consequence(Effect::Ends, "adds")),
+            Kind::Deletion => Some(self.consequence(Effect::Deletes, "starts")),
+            Kind::Safeguard(_) => None,
+        }
+    }
+
+    /// Returns the consequence of this fact's end.
+    pub fn ends(&self) -> Option<Consequence> {
+        match self.kind {
+            Kind::Safeguard(0) => None,
+            Kind::Restriction => Some(self.consequence(Effect::Exposes, "lifts")),
+            Kind::Grant | Kind::Deletion | Kind::Safeguard(_) => {
+                Some(self.consequence(Effect::Ends, "ends"))
+            }
+        }
+    }
+
+    /// Returns the consequence of replacing this fact with its variant `next`.
+    fn becomes(&self, next: &Self) -> Option<Consequence> {
+        match (self.kind, next.kind) {
+            (Kind::Safeguard(_), Kind::Safeguard(0)) => self.ends(),
+            (Kind::Safeguard(old), Kind::Safeguard(new)) => {
+                (new < old).then(|| self.consequence(Effect::Ends, "reduces"))
+            }
+            (Kind::Deletion, _) => Some(self.consequence(Effect::Deletes, "changes")),
+            _ => Some(self.consequence(Effect::Changes, "changes")),
+        }
+    }
+}
+
+/// Returns the consequences of replacing the facts `before` with the facts `after`.
+pub fn compare(before: &[Fact], after: &[Fact]) -> Vec<Consequence> {
+    let before = BTreeSet::from_iter(before);
+    let after = BTreeSet::from_iter(after);
+    let mut added = Vec::from_iter(after.difference(&before));
+
+    let mut consequences = BTreeSet::new();
+    for old in before.difference(&after) {
+        let consequence = match added.iter().position(|new| new.is_variant_of(old)) {
+            Some(index) => old.becomes(added.swap_remove(index)),
+            None => old.ends(),
+        };
+        consequences.extend(consequence);
+    }
+    consequences.extend(added.iter().filter_map(|new| new.begins()));
+    consequences.into_iter().collect()
+}
+
+/// Returns the scheme, the host and the port of a URL. The rest may be a secret.
+fn server_of(url: &str) -> String {
+    let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    let host = authority.rsplit('@').next().unwrap_or_default();
+    format!("{scheme}://{host}")
+}

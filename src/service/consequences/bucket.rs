@@ -1,0 +1,245 @@
+//! The facts in the settings of a bucket.
+
+use gossip_cdn_protocol::model::bucket::BucketConfig;
+use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
+use gossip_cdn_protocol::model::bucket::lifecycle::Rule;
+use gossip_cdn_protocol::model::bucket::site::SiteSettings;
+use gossip_cdn_protocol::model::grant::policy::Policy;
+use gossip_cdn_protocol::model::object::archive::Versioning;
+use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockMode};
+use gossip_cdn_protocol::model::owner::system::OwnerSettings;
+use gossip_cdn_schema::time::rfc3339;
+
+use super::site::site_facts;
+use super::{Consequence, Fact, Kind, Topic, compare};
+use crate::encryption::Encryption;
+
+/// Returns the consequences of changing the settings of the bucket `name` from `before` to `after`.
+/// `owner` has the defaults of its owner.
+pub(crate) fn changes_of_bucket(
+    encryption: &Encryption,
+    owner: &OwnerSettings,
+    name: &str,
+    before: &BucketConfig,
+    after: &BucketConfig,
+) -> Vec<Consequence> {
+    let mut consequences = compare(
+        &encryption.facts_of_bucket(owner, name, before),
+        &encryption.facts_of_bucket(owner, name, after),
+    );
+    // A password guards nothing before its site begins, or after that has ended.
+    if before.site.is_none() || after.site.is_none() {
+        consequences.retain(|consequence| consequence.topic != Topic::Guard);
+    }
+    consequences
+}
+
+impl Encryption {
+    /// Returns the facts of the bucket `name`. Of a site whose key is lost, only the host names are
+    /// known.
+    pub(crate) fn facts_of_bucket(
+        &self,
+        owner: &OwnerSettings,
+        name: &str,
+        config: &BucketConfig,
+    ) -> Vec<Fact> {
+        let mut facts = bucket_facts(owner, name, config);
+        if let Some(stored) = &config.site {
+            let site = self
+                .open_site(name, stored)
+                .unwrap_or_else(|_| SiteSettings {
+                    domains: stored.names.clone(),
+                    ..SiteSettings::default()
+                });
+            facts.extend(site_facts(name, &site));
+        }
+        facts
+    }
+}
+
+/// Collects the facts of one bucket.
+struct Facts<'a> {
+    bucket: &'a str,
+    list: Vec<Fact>,
+}
+
+/// Returns the facts of the bucket `name`, without those of its site.
+pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketConfig) -> Vec<Fact> {
+    let BucketConfig {
+        public,
+        is_listable,
+        allows_public_uploads,
+        ignores_acls,
+        policy,
+        public_access_block,
+        cors,
+        versioning,
+        lock,
+        lifecycle,
+        encryption,
+        trash,
+        events,
+        // The caller adds this, because it is encrypted.
+        site: _,
+        // These expose, delete and end nothing. An import only postpones the lifecycle rules.
+        max_bytes: _,
+        max_objects: _,
+        max_retention_days: _,
+        is_eventual: _,
+        transition_minimum: _,
+        is_uncompressed: _,
+        import: _,
+        tags: _,
+    } = config;
+    let mut facts = Facts {
+        bucket: name,
+        list: Vec::new(),
+    };
+
+    for prefix in public {
+        let text = format!("public read access to {name}/{prefix}");
+        facts.add(Kind::Grant, Topic::Public, prefix, text, ());
+    }
+    for (is_set, what) in [
+        (is_listable, "public lists of the public files in"),
+        (
+            allows_public_uploads,
+            "uploaders the right to publish their files in",
+        ),
+        (
+            ignores_acls,
+            "the bucket's own access to new files with a private ACL in",
+        ),
+    ] {
+        if *is_set {
+            facts.add(Kind::Grant, Topic::Public, "", format!("{what} {name}"), ());
+        }
+    }
+    if let Some(policy) = policy {
+        facts.add_policy(policy);
+    }
+    facts.add_access_block(public_access_block.unwrap_or_default());
+
+    for rule in cors.iter().flat_map(|rules| &rules.0) {
+        let origins = rule.origins.join(", ");
+        let text = format!("access to {name} for scripts at {origins}");
+        facts.add(Kind::Grant, Topic::Cors, "", text, rule);
+    }
+    for rule in events {
+        let prefix = rule.prefix.as_deref().unwrap_or_default();
+        let webhook = rule.webhook_name();
+        let text = format!("the events of {name}/{prefix} for the webhook {webhook}");
+        facts.add(Kind::Grant, Topic::Events, "", text, rule);
+    }
+    for rule in lifecycle.0.iter().filter(|rule| !rule.is_disabled) {
+        facts.add_lifecycle_rule(rule);
+    }
+
+    let keeps_versions = *versioning == Some(Versioning::Enabled);
+    let retention = lock.and_then(|lock| lock.default_retention);
+    let trash = trash.or(owner.trash).unwrap_or_default();
+    for (what, strength) in [
+        ("versioning", keeps_versions.into()),
+        ("default retention", retention.map_or(0, strength_of)),
+        ("trash", trash.seconds()),
+        ("encryption", encryption.unwrap_or(owner.encrypts).into()),
+    ] {
+        let text = format!("the {what} of {name}");
+        facts.add(Kind::Safeguard(strength), Topic::Protection, "", text, ());
+    }
+    facts.list
+}
+
+/// Returns the days of a retention, counted twice if nobody can bypass it.
+fn strength_of(retention: DefaultRetention) -> u64 {
+    match retention.mode {
+        LockMode::Governance => retention.period.days(),
+        LockMode::Compliance => retention.period.days() * 2,
+    }
+}
+
+impl Facts<'_> {
+    /// Adds a fact about the keys under `prefix`.
+    fn add(
+        &mut self,
+        kind: Kind,
+        topic: Topic,
+        prefix: &str,
+        text: String,
+        detail: impl serde::Serialize,
+    ) {
+        let path = format!("{}/{prefix}", self.bucket);
+        let fact = Fact::new(kind, topic, self.bucket, &path, text);
+        self.list.push(fact.with_detail(detail));
+    }
+
+    fn add_policy(&mut self, policy: &Policy) {
+        let root = format!("{}/", self.bucket);
+        for statement in policy.outline() {
+            let prefix = statement.path.strip_prefix(&root).unwrap_or_default();
+            let terms = &statement.terms;
+            let parties = statement.parties.join(", ");
+            let (kind, topic, text) = if statement.is_deny {
+                let text = format!("the Deny of {terms} for {parties}");
+                (Kind::Restriction, Topic::Deny, text)
+            } else {
+                let text = format!("{terms} for {parties}");
+                (Kind::Grant, Topic::BucketPolicy, text)
+            };
+            self.add(kind, topic, prefix, text, &statement.written);
+        }
+    }
+
+    fn add_access_block(&mut self, block: PublicAccessBlock) {
+        let PublicAccessBlock {
+            block_acls,
+            ignore_acls,
+            block_policy,
+            ignore_policy,
+        } = block;
+        for (is_set, what) in [
+            (block_acls, "new public files and prefixes"),
+            (ignore_acls, "all public files and prefixes"),
+            (block_policy, "a new public policy"),
+            (ignore_policy, "the public policy"),
+        ] {
+            if is_set {
+                let text = format!("the block on {what} of {}", self.bucket);
+                self.add(Kind::Restriction, Topic::Deny, "", text, ());
+            }
+        }
+    }
+
+    fn add_lifecycle_rule(&mut self, rule: &Rule) {
+        let Rule {
+            id,
+            days,
+            date,
+            noncurrent_days,
+            upload_days,
+            removes_markers,
+            // These are filters, or decide nothing.
+            prefix: _,
+            tags: _,
+            larger_than: _,
+            smaller_than: _,
+            noncurrent_kept: _,
+            is_disabled: _,
+            form: _,
+        } = rule;
+        let deleted = [
+            days.map(|days| format!("files after {days} days")),
+            date.map(|date| format!("files from {}", rfc3339(date))),
+            noncurrent_days.map(|days| format!("earlier versions after {days} days")),
+            upload_days.map(|days| format!("unfinished uploads after {days} days")),
+            (*removes_markers == Some(true)).then(|| "lone delete markers".to_owned()),
+        ];
+        let deleted = Vec::from_iter(deleted.into_iter().flatten()).join(" and ");
+        let text = format!(
+            "the lifecycle rule {id:?} of {}/{}, which deletes {deleted}",
+            self.bucket,
+            rule.prefix()
+        );
+        self.add(Kind::Deletion, Topic::Lifecycle, rule.prefix(), text, rule);
+    }
+}

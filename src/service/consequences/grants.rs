@@ -1,0 +1,243 @@
+//! Lists who can reach what, and by which grant. The caller has checked that the client may manage
+//! access.
+
+use std::collections::BTreeSet;
+
+use gossip_cdn_protocol::model::encryption::Encrypted;
+use gossip_cdn_protocol::model::grant::author::{Author, Authors};
+use gossip_cdn_protocol::model::grant::identity::Identities;
+use gossip_cdn_protocol::model::grant::policy::{Action, Truth};
+use gossip_cdn_protocol::model::grant::stored_link::StoredLink;
+use gossip_cdn_protocol::model::object::Acl;
+use gossip_cdn_protocol::model::owner::system::OwnerSettings;
+use gossip_cdn_protocol::{BlobId, WallTime};
+use gossip_cdn_schema::access::review::GrantResponse;
+use gossip_cdn_schema::time::rfc3339;
+use gossip_cdn_store::KeyQuery;
+
+use super::credentials::invitation_fact;
+use super::{Fact, Kind, Topic, identity_facts, key_fact, link_fact};
+use crate::{Error, Service};
+
+/// How many objects are examined before other requests get a turn.
+const PAGE: usize = 200;
+/// The most public files that are listed for one bucket.
+const MAX_FILES: usize = 1000;
+
+/// Which grants to list.
+#[derive(Debug, Default)]
+pub struct GrantQuery {
+    /// Only those that may reach something under `BUCKET` or `BUCKET/PREFIX`; empty for all.
+    pub path: String,
+    /// Only those that this key has made, or a key that it has issued, and so on.
+    pub created_by: Option<String>,
+    /// Only those that were made since then, or at an unknown time.
+    pub since: Option<WallTime>,
+    /// Whether to read every object, to find those with a public ACL.
+    pub includes_files: bool,
+}
+
+/// A fact that gives or deletes something, and its author if that is known.
+struct Grant {
+    fact: Fact,
+    author: Option<Author>,
+}
+
+impl Service {
+    /// Lists the grants that `query` selects, as this node knows them.
+    pub async fn grants(&self, query: &GrantQuery) -> Result<Vec<GrantResponse>, Error> {
+        self.require_locked()?;
+        let mut path = query.path.trim_start_matches('/').to_owned();
+        if !path.is_empty() && !path.contains('/') {
+            path.push('/');
+        }
+
+        let mut grants = self.grants_in_settings()?;
+        grants.extend(self.credential_grants().await?);
+        if let Some(creator) = &query.created_by {
+            let creators = with_descendants(creator, &grants);
+            let is_theirs = |author: &Author| creators.contains(&author.by);
+            grants.retain(|grant| grant.author.as_ref().is_some_and(is_theirs));
+        }
+        if query.includes_files {
+            grants.extend(self.public_files(&path).await?);
+        }
+
+        let mut listed = Vec::new();
+        for Grant { fact, author } in grants {
+            let is_older = author.as_ref().is_some_and(|it| Some(it.at) < query.since);
+            if !is_older && self.may_reach(&fact, &path).await? {
+                listed.push(GrantResponse {
+                    kind: fact.topic,
+                    name: fact.name,
+                    path: fact.path,
+                    text: fact.text,
+                    created: author.as_ref().map(|author| rfc3339(author.at)),
+                    created_by: author.map(|author| author.by),
+                });
+            }
+        }
+        listed.sort_by_cached_key(|grant| (grant.kind, grant.path.clone(), grant.text.clone()));
+        Ok(listed)
+    }
+
+    /// Returns the grants in the settings of the owner, in its identities and in its buckets.
+    fn grants_in_settings(&self) -> Result<Vec<Grant>, Error> {
+        let mut grants = Vec::new();
+        let mut add = |blob: BlobId, authors: Option<&Encrypted<Authors>>, facts: Vec<Fact>| {
+            let authors = self.blobs.open_authors(blob, authors);
+            for fact in facts.into_iter().filter(Fact::is_active) {
+                let author = authors.of(fact.fingerprint()).cloned();
+                grants.push(Grant { fact, author });
+            }
+        };
+
+        let owner = self.buckets.owner;
+        let settings = self.owner_settings()?;
+        let facts = self.encryption.facts_of_owner(&settings);
+        add(OwnerSettings::blob(owner), settings.authors.as_ref(), facts);
+        let identities = self.identities()?;
+        let facts = identity_facts(&identities);
+        add(Identities::blob(owner), identities.authors.as_ref(), facts);
+        for bucket in self.buckets.list("", "", usize::MAX)? {
+            let name = &bucket.name;
+            let facts = self
+                .encryption
+                .facts_of_bucket(&settings, name, &bucket.config);
+            add(self.buckets.id(name, ""), bucket.authors.as_ref(), facts);
+        }
+        Ok(grants)
+    }
+
+    /// Returns the valid keys, stored links and invitations.
+    async fn credential_grants(&self) -> Result<Vec<Grant>, Error> {
+        let mut grants = Vec::new();
+        for (entry, validity) in self.issued_keys()? {
+            if validity.is_ok() {
+                let fact = key_fact(&entry.key.public_id(), &entry.key.scope);
+                let author = entry.key.author;
+                grants.push(Grant { fact, author });
+            }
+        }
+        for link in self.valid_links().await? {
+            let fact = link_fact(&link);
+            let author = self.author_of_link(&link);
+            grants.push(Grant { fact, author });
+        }
+        for (id, invitation) in self.driver.access()?.ledger().invitations() {
+            if invitation.until > self.now() {
+                let fact = invitation_fact(id, invitation);
+                let author = Some(invitation.author.clone());
+                grants.push(Grant { fact, author });
+            }
+        }
+        Ok(grants)
+    }
+
+    fn author_of_link(&self, link: &StoredLink) -> Option<Author> {
+        let blob = link.id().blob(self.buckets.owner);
+        let authors = self.blobs.open_authors(blob, link.authors.as_ref());
+        authors.of(link_fact(link).fingerprint()).cloned()
+    }
+
+    /// Returns the objects under `path` that have a public ACL. No record says who has set that.
+    async fn public_files(&self, path: &str) -> Result<Vec<Grant>, Error> {
+        let (only_bucket, prefix) = path.split_once('/').unwrap_or_default();
+        let mut grants = Vec::new();
+        for bucket in self.buckets.list(only_bucket, "", usize::MAX)? {
+            if !path.is_empty() && bucket.name != only_bucket {
+                continue;
+            }
+            let name = &bucket.name;
+            for (index, key) in self.public_keys(name, prefix).await?.iter().enumerate() {
+                let path = format!("{name}/{key}");
+                let mut text = format!("public read access to {path}");
+                if index == MAX_FILES {
+                    text += ", and perhaps to later files";
+                }
+                let fact = Fact::new(Kind::Grant, Topic::PublicFile, &path, &path, text);
+                grants.push(Grant { fact, author: None });
+            }
+        }
+        Ok(grants)
+    }
+
+    /// Returns the keys under `prefix` with a public ACL, but at most one more than [`MAX_FILES`].
+    async fn public_keys(&self, bucket: &str, prefix: &str) -> Result<Vec<String>, Error> {
+        let mut keys = Vec::new();
+        let mut next = Some(String::new());
+        while let Some(after) = &next
+            && keys.len() <= MAX_FILES
+        {
+            let query = KeyQuery {
+                prefix,
+                after,
+                limit: PAGE,
+                ..KeyQuery::default()
+            };
+            let page = self.store.objects(self.buckets.owner, bucket, query)?;
+            for listed in page.objects {
+                if let Some((_, payload)) = self.buckets.object(bucket, &listed.key)?
+                    && let Some(object) = payload.object()
+                    && object.acl == Some(Acl::PublicRead)
+                {
+                    keys.push(listed.key);
+                }
+            }
+            next = page.next;
+            tokio::task::yield_now().await;
+        }
+        keys.truncate(MAX_FILES + 1);
+        Ok(keys)
+    }
+
+    /// Returns whether a grant may give or delete something under `path`. The evaluator of policies
+    /// decides that for a key or a role.
+    async fn may_reach(&self, fact: &Fact, path: &str) -> Result<bool, Error> {
+        if path.is_empty() {
+            return Ok(true);
+        }
+        let holder = match fact.topic {
+            Topic::Key => fact.name.clone(),
+            Topic::Role => format!("role/{}", fact.name),
+            // An invited node stores the data of all buckets.
+            Topic::Invitation => return Ok(true),
+            _ => {
+                let overlaps = fact.path.starts_with(path) || path.starts_with(&fact.path);
+                return Ok(overlaps && !fact.path.is_empty());
+            }
+        };
+        for action in [
+            Action::GetObject,
+            Action::GetObjectVersion,
+            Action::ListBucket,
+            Action::CreateObject,
+            Action::DeleteObject,
+            Action::DeleteObjectVersion,
+            Action::PutBucketPolicy,
+            Action::ManageAccess,
+        ] {
+            if self.adds_to_public(&holder, action, path).await? != Truth::No {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Returns `creator`, the keys that it has issued, those that they have issued, and so on.
+fn with_descendants(creator: &str, grants: &[Grant]) -> BTreeSet<String> {
+    let mut creators = BTreeSet::from([creator.to_owned()]);
+    loop {
+        let known = creators.len();
+        for Grant { fact, author } in grants {
+            let is_theirs = author.as_ref().is_some_and(|it| creators.contains(&it.by));
+            if fact.topic == Topic::Key && is_theirs {
+                creators.insert(fact.name.clone());
+            }
+        }
+        if creators.len() == known {
+            return creators;
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Decides whether a request may have its consequences.
+//!
+//! 1. What a request names needs no confirmation. Any further consequence does.
+//! 2. A confirmation is a hash of the list, so it does not cover a consequence that has appeared
+//!    since.
+//! 3. The list names only what its author may see, and counts the rest.
+
+use std::collections::BTreeSet;
+
+use gossip_cdn_protocol::ContentHash;
+use gossip_cdn_protocol::model::grant::policy::Action;
+use gossip_cdn_schema::access::consequences::Unconfirmed;
+use gossip_cdn_schema::plural::counted;
+use parking_lot::Mutex;
+
+use super::{Consequence, Effect, Topic};
+use crate::auth::{Principal, Resource};
+use crate::blobs::Blobs;
+use crate::{Error, Service};
+
+/// Which consequences a request names by its nature.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Naming {
+    /// It sets single values, and so names all that follows. So does any request of S3, which has
+    /// no way to confirm.
+    Everything,
+    /// It edits or removes a bucket or a site, and does not name the links, the logs and the
+    /// passwords that depend on it.
+    Settings,
+    /// It is a file. That names what it has, but no host name, link or protection that it lacks.
+    File,
+    /// It is a file, and asks to remove what that lacks. This names no link and no protection.
+    PruningFile,
+}
+
+/// One request to change settings, with the consequences that it has accepted so far.
+#[derive(Debug)]
+pub struct Review {
+    /// Who makes the change.
+    pub author: Principal,
+    naming: Naming,
+    /// What the client has sent to confirm a list.
+    confirmation: Option<String>,
+    accepted: Mutex<BTreeSet<Consequence>>,
+}
+
+impl Naming {
+    fn names(self, consequence: &Consequence) -> bool {
+        let is_removal = match consequence.topic {
+            Topic::Guard | Topic::Deny => consequence.effect == Effect::Exposes,
+            _ => consequence.effect == Effect::Ends,
+        };
+        let unnamed: &[Topic] = match self {
+            Self::Everything => &[],
+            Self::Settings => &[Topic::Link, Topic::AccessLog, Topic::Guard],
+            Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny, Topic::Protection],
+            Self::File => &[
+                Topic::Link,
+                Topic::Guard,
+                Topic::Deny,
+                Topic::Protection,
+                Topic::SiteName,
+            ],
+        };
+        !(is_removal && unnamed.contains(&consequence.topic))
+    }
+}
+
+impl Review {
+    /// Begins the review of a request by `author`, who may have sent a `confirmation`.
+    pub fn new(author: Principal, naming: Naming, confirmation: Option<String>) -> Self {
+        Self {
+            author,
+            naming,
+            confirmation,
+            accepted: Mutex::default(),
+        }
+    }
+
+    /// Begins the review of a change that has nobody to ask.
+    pub fn unasked(author: &Principal) -> Self {
+        Self::new(author.clone(), Naming::Everything, None)
+    }
+
+    /// Begins the review of a change that the node makes by itself.
+    pub fn by_node() -> Self {
+        Self::unasked(&Principal::ADMIN)
+    }
+
+    /// Returns all consequences that were accepted.
+    pub fn accepted(&self) -> Vec<Consequence> {
+        self.accepted.lock().iter().cloned().collect()
+    }
+}
+
+impl Blobs {
+    /// Accepts `consequences` for a request, or fails with [`Error::NeedsConsent`]. A request with
+    /// several steps passes the list of all steps first.
+    pub(crate) fn accept(
+        &self,
+        review: &Review,
+        consequences: Vec<Consequence>,
+    ) -> Result<(), Error> {
+        let mut accepted = review.accepted.lock();
+        let mut all = accepted.clone();
+        all.extend(consequences);
+        let new = Vec::from_iter(all.difference(&accepted));
+        if new.is_empty() {
+            return Ok(());
+        }
+        if !new.iter().copied().all(takes_access_away) {
+            self.trail.check_share(&review.author)?;
+        }
+
+        let is_named = new.iter().all(|it| review.naming.names(it));
+        let text = serde_json::to_vec(&all).map_err(Error::internal)?;
+        let confirmation = ContentHash::of(&text).to_string();
+        let is_confirmed = match &review.confirmation {
+            Some(sent) => *sent == confirmation,
+            None => is_named,
+        };
+        if !is_confirmed {
+            return Err(Error::NeedsConsent(Box::new(Unconfirmed {
+                consequences: self.visible_to(&review.author, all.into_iter().collect()),
+                confirmation,
+            })));
+        }
+        *accepted = all;
+        Ok(())
+    }
+
+    /// Replaces the consequences that `viewer` may not see with their number.
+    fn visible_to(&self, viewer: &Principal, mut list: Vec<Consequence>) -> Vec<Consequence> {
+        let may = self
+            .authorizer
+            .permits(viewer, Action::ManageAccess, Resource::Node);
+        if matches!(may, Ok(true)) {
+            return list;
+        }
+        for (topic, noun) in [(Topic::Link, "link"), (Topic::AccessLog, "access log")] {
+            let is_hidden = |it: &mut Consequence| it.topic == topic && it.effect == Effect::Ends;
+            let count = list.extract_if(.., is_hidden).count();
+            if count > 0 {
+                list.push(Consequence {
+                    effect: Effect::Ends,
+                    topic,
+                    path: String::new(),
+                    text: format!("ends {}", counted(count, noun)),
+                });
+            }
+        }
+        list
+    }
+}
+
+impl Service {
+    /// Accepts the `consequences` of all steps of a request, before the first of them is made.
+    /// Fails with [`Error::NeedsConsent`] if they need a confirmation that `review` lacks.
+    pub fn accept(&self, review: &Review, consequences: Vec<Consequence>) -> Result<(), Error> {
+        self.blobs.accept(review, consequences)
+    }
+
+    /// Returns the accepted consequences of a request, as its author may see them.
+    pub fn consequences_for_author(&self, review: &Review) -> Vec<Consequence> {
+        self.blobs.visible_to(&review.author, review.accepted())
+    }
+}
+
+fn takes_access_away(consequence: &Consequence) -> bool {
+    consequence.effect == Effect::Ends && consequence.topic != Topic::Protection
+}

@@ -1,0 +1,219 @@
+//! The facts in the settings of a site.
+//!
+//! A later rule overrides an earlier one. So the fact of a setting in a rule names the later rules
+//! that may override it, and changes with their order.
+
+use gossip_cdn_protocol::model::bucket::site::{
+    FileSource, OriginSettings, SiteRule, SiteSettings,
+};
+use gossip_cdn_schema::site::Series;
+
+use super::{Consequence, Fact, Kind, Topic, link_fact, server_of};
+use crate::{Error, Service};
+
+/// Returns the facts of the site `name`.
+pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
+    let SiteSettings {
+        domains,
+        redirect_from,
+        files,
+        preset,
+        anonymous_headers,
+        origins,
+        rules,
+    } = site;
+    let source = match files {
+        FileSource::Releases => "its releases",
+        FileSource::Bucket => "its bucket",
+    };
+    let text = format!("the site {name}, which serves {source}");
+    let whole = fact(Kind::Grant, Topic::Site, name, text);
+    let mut facts = vec![whole.with_detail((preset, anonymous_headers))];
+
+    for (hosts, role) in [(domains, "host name"), (redirect_from, "redirect from")] {
+        for host in hosts {
+            let text = format!("the {role} {host} of the site {name}");
+            facts.push(fact(Kind::Grant, Topic::SiteName, name, text));
+        }
+    }
+    for origin in origins {
+        add_origin(&mut facts, name, origin);
+    }
+    for (index, rule) in rules.iter().enumerate() {
+        add_rule(&mut facts, name, rule, &rules[index + 1..]);
+    }
+    facts
+}
+
+fn fact(kind: Kind, topic: Topic, site: &str, text: String) -> Fact {
+    Fact::new(kind, topic, site, &format!("{site}/"), text)
+}
+
+fn add_origin(facts: &mut Vec<Fact>, site: &str, (name, origin): (&String, &OriginSettings)) {
+    let OriginSettings {
+        urls,
+        host,
+        sni,
+        ca,
+        request_headers,
+        proxy_paths,
+        preview_proxy_paths,
+        timeout: _,
+        shield: _,
+    } = origin;
+    let servers = Vec::from_iter(urls.iter().map(|url| server_of(url))).join(", ");
+    let text = format!("the origin {name} of the site {site}, at {servers}");
+    let detail = (urls, host, sni, ca, request_headers);
+    facts.push(fact(Kind::Grant, Topic::Site, site, text).with_detail(detail));
+
+    for (paths, series) in [(proxy_paths, "releases"), (preview_proxy_paths, "previews")] {
+        for path in paths {
+            let text = format!("the proxy target {servers}{path} for the {series} of {site}");
+            facts.push(fact(Kind::Grant, Topic::Site, site, text));
+        }
+    }
+}
+
+/// Adds the facts of a rule. `later` are the rules that follow it.
+fn add_rule(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRule]) {
+    let SiteRule {
+        path,
+        host,
+        password,
+        allow,
+        rate,
+        origin: _,
+        redirect: _,
+        status: _,
+        lifetime: _,
+        stale: _,
+        bypass: _,
+        private_cookies: _,
+        ignore_query: _,
+        request_headers: _,
+        response_headers: _,
+    } = rule;
+    let place = place_of(site, host.as_deref(), path);
+    let overriding = |overrides: fn(&SiteRule) -> bool| {
+        let rules = later
+            .iter()
+            .filter(|it| overrides(it) && may_overlap(it, rule));
+        Vec::from_iter(rules.map(|it| (&it.host, &it.path)))
+    };
+    let guard = |what: &str, is_lifted: bool| {
+        if is_lifted {
+            let text = format!("an exemption from the {what} for {place}");
+            fact(Kind::Grant, Topic::Site, site, text)
+        } else {
+            let text = format!("the {what} for {place}");
+            fact(Kind::Restriction, Topic::Guard, site, text)
+        }
+    };
+
+    if let Some(logins) = password {
+        let overriding = overriding(|it| it.password.is_some());
+        facts.push(guard("password", logins.is_empty()).with_detail(overriding));
+        for login in logins {
+            let user = login.split(':').next().unwrap_or_default();
+            let text = format!("the login {user} for {place}");
+            facts.push(fact(Kind::Grant, Topic::Site, site, text).with_detail(login));
+        }
+    }
+    if let Some(ranges) = allow {
+        let detail = (ranges, overriding(|it| it.allow.is_some()));
+        facts.push(guard("limit on addresses", false).with_detail(detail));
+    }
+    if let Some(rate) = rate {
+        let detail = (rate, overriding(|it| it.rate.is_some()));
+        facts.push(guard("rate limit", false).with_detail(detail));
+    }
+    // The other settings decide where a response comes from, and who shares it.
+    if let Some(routing) = routing_of(rule) {
+        let detail = (routing, overriding(|it| routing_of(it).is_some()));
+        let text = format!("the rule for {place}");
+        facts.push(fact(Kind::Grant, Topic::Site, site, text).with_detail(detail));
+    }
+}
+
+fn place_of(site: &str, host: Option<&str>, path: &str) -> String {
+    format!("{}{path} of the site {site}", host.unwrap_or_default())
+}
+
+/// Returns `rule` without its guards, unless it has nothing else.
+fn routing_of(rule: &SiteRule) -> Option<SiteRule> {
+    let routing = SiteRule {
+        password: None,
+        allow: None,
+        rate: None,
+        ..rule.clone()
+    };
+    let empty = SiteRule {
+        path: rule.path.clone(),
+        host: rule.host.clone(),
+        ..SiteRule::default()
+    };
+    (routing != empty).then_some(routing)
+}
+
+/// Returns false only if no request can match both rules.
+fn may_overlap(one: &SiteRule, other: &SiteRule) -> bool {
+    let fixed_part = |rule: &SiteRule| {
+        let is_literal = |letter: &char| letter.is_ascii_alphanumeric() || *letter == '/';
+        String::from_iter(rule.path.chars().take_while(is_literal)).to_ascii_lowercase()
+    };
+    let one = fixed_part(one);
+    let other = fixed_part(other);
+    one.starts_with(&other) || other.starts_with(&one)
+}
+
+impl Service {
+    /// Returns what giving the bucket `name` the settings `site` does to things outside those
+    /// settings. A first site stops the links that upload into the bucket. A site that no longer
+    /// uses its releases loses their passwords, unless its rules have them too.
+    pub async fn side_effects_of_site(
+        &self,
+        name: &str,
+        site: &SiteSettings,
+    ) -> Result<Vec<Consequence>, Error> {
+        let bucket = self.buckets.bucket(name)?;
+        let Some(old_site) = bucket.and_then(|bucket| bucket.config.site) else {
+            let mut links = self.links_into(name).await?;
+            links.retain(|link| link.quota.is_some());
+            let facts = links.iter().map(link_fact);
+            return Ok(facts.filter_map(|fact| fact.ends()).collect());
+        };
+        if site.uses_releases() == old_site.uses_releases() {
+            return Ok(Vec::new());
+        }
+
+        let head = self
+            .site_head(name, Series::Releases)
+            .await?
+            .unwrap_or_default();
+        let mut consequences = Vec::new();
+        for password in head
+            .releases
+            .iter()
+            .take(1)
+            .flat_map(|live| &live.passwords)
+        {
+            let text = format!("the password for {}", place_of(name, None, &password.path));
+            let guard = fact(Kind::Restriction, Topic::Guard, name, text);
+            if site.uses_releases() {
+                consequences.extend(guard.begins());
+            } else if !has_password_for(site, &password.path) {
+                consequences.extend(guard.ends());
+            }
+        }
+        Ok(consequences)
+    }
+}
+
+/// Returns whether a rule of `site` requires a password for `path` under all host names.
+fn has_password_for(site: &SiteSettings, path: &str) -> bool {
+    site.rules.iter().any(|rule| {
+        let covers_path = rule.path == path || rule.path == "/*";
+        let has_logins = rule.password.as_ref().is_some_and(|it| !it.is_empty());
+        covers_path && has_logins && rule.host.is_none()
+    })
+}
