@@ -196,7 +196,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         drain: Duration::from_secs(2),
         ..serve::Settings::default()
     };
-    let server = serve::serve(listener, settings, build_app, |_, _| ())?;
+    let server = serve::serve(vec![listener], settings, build_app, |_, _| ())?;
 
     // The sweep never ends by itself, so it runs as long as the server does.
     let sweeping = sweep(Arc::clone(&network));

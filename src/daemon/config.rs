@@ -79,6 +79,8 @@ pub struct NodeConfig {
     pub is_name_given: bool,
     /// Where to listen, if the operator has chosen that; port 0 takes a free one.
     pub listen: Option<SocketAddr>,
+    /// A second address at which the node serves the same.
+    pub also_listen: Option<SocketAddr>,
     /// The data folder; if `None`, one named after the port, which is known only when it is bound.
     pub data: Option<PathBuf>,
     /// Base URLs of bootstrap nodes; empty with `--no-bootstrap`.
@@ -228,6 +230,7 @@ impl NodeConfig {
             is_name_given: args.name.is_some(),
             name: node_name(args.name.as_deref())?,
             listen: args.listen,
+            also_listen: args.also_listen,
             secrets,
             peers: peers::read(&args.peers, args.listen.unwrap_or(LISTEN).port())?,
             is_bootstrap_default: bootstraps.is_none(),

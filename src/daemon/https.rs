@@ -102,5 +102,5 @@ pub(super) fn start_redirector(address: SocketAddr, port: u16) -> std::io::Resul
         ..serve::Settings::default()
     };
 
-    serve::serve(serve::listen(address)?, settings, app, |_, _| ())
+    serve::serve(vec![serve::listen(address)?], settings, app, |_, _| ())
 }

@@ -59,6 +59,11 @@ async fn run_steps(
     let certificate = open_certificate(&config)?;
     let listener = serve::listen(config.listen.unwrap_or(LISTEN)).map_err(StartError::Listen)?;
     let port = listener.local_addr()?.port();
+    let second_listener = config
+        .also_listen
+        .map(serve::listen)
+        .transpose()
+        .map_err(|error| StartError::Config(format!("--also-listen: {error}")))?;
     let redirector = start_redirector(&config, port)?;
     let dns = Dns::new(config.dns.clone());
     let name_server = NameServer::open(&dns).map_err(StartError::Config)?;
@@ -99,9 +104,11 @@ async fn run_steps(
         settings,
         tasks.clone(),
     );
+    let mut listeners = vec![sockets.listener];
+    listeners.extend(second_listener);
     let server = server::start(
         &config,
-        sockets.listener,
+        listeners,
         &backend,
         &edge,
         tasks,

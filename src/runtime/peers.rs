@@ -599,7 +599,7 @@ mod tests {
             tls: Some(tls),
             ..serve::Settings::default()
         };
-        serve::serve(listener, settings, app, |_, _| ()).unwrap();
+        serve::serve(vec![listener], settings, app, |_, _| ()).unwrap();
         address
     }
 

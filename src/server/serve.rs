@@ -122,15 +122,14 @@ fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
 pub type ChooseTls =
     Arc<dyn Fn(&ClientHello<'_>, Option<SocketAddr>) -> Option<Arc<ServerConfig>> + Send + Sync>;
 
-/// Starts a server on `listener`. Each worker thread
-/// calls `make_app` for its own application. `on_connect` sees each connection before its first
-/// request.
+/// Starts a server on `listeners`. Each worker thread calls `make_app` for its own application.
+/// `on_connect` sees each connection before its first request.
 ///
 /// This does what `HttpServer` of actix-web does, except that plain and TLS connections share one
 /// port. Nagle's algorithm is off: it costs 40 ms for a body in two writes. We handle signals
 /// ourselves ([`crate::signals`]), because actix-web stops at once on Ctrl-C.
 pub fn serve<F, I, S, B>(
-    listener: Listener,
+    listeners: Vec<Listener>,
     settings: Settings,
     make_app: F,
     on_connect: impl Fn(&Stream, &mut Extensions) + Send + Sync + 'static,
@@ -156,7 +155,7 @@ where
         boxed::factory(app)
     };
     serve_boxed(
-        listener,
+        listeners,
         settings,
         Arc::new(make_boxed_app),
         Arc::new(on_connect),
@@ -177,7 +176,7 @@ type OnConnect = Arc<dyn Fn(&Stream, &mut Extensions) + Send + Sync>;
 /// Does the work of `serve` for an application whose type is erased, so that this code is compiled
 /// only once.
 fn serve_boxed(
-    listener: Listener,
+    listeners: Vec<Listener>,
     settings: Settings,
     make_app: Arc<dyn Fn() -> BoxedApp + Send + Sync>,
     on_connect: OnConnect,
@@ -223,7 +222,7 @@ fn serve_boxed(
             Ok(serve)
         })
     });
-    Server::start(listener, workers, drain, start_worker)
+    Server::start(listeners, workers, drain, start_worker)
 }
 
 /// How a connection has reached this server.

@@ -54,6 +54,12 @@ impl NodeConfig {
                     .into(),
             ));
         }
+        // Whether an open node is exposed to other machines is judged by `--listen` alone.
+        if self.also_listen.is_some() && !self.locks() {
+            return Err(ConfigError(
+                "--also-listen needs a locked node: give the node a root key".into(),
+            ));
+        }
         if self.closed && self.join.is_some() {
             return Err(ConfigError(
                 "--closed creates a network, and --join joins one: use only one of them".into(),

@@ -68,6 +68,15 @@ pub struct NodeArgs {
         help_heading = "Common"
     )]
     pub(super) data: Option<PathBuf>,
+    /// On a locked node: serve the console and the APIs at this second address and port too
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        env = "GOSSIP_CDN_ALSO_LISTEN",
+        value_parser = parse_listen,
+        help_heading = "Network"
+    )]
+    pub(super) also_listen: Option<SocketAddr>,
     /// Base URL of a bootstrap node; may be given several times [default: http://127.0.0.1:7700, or
     /// none on a locked node]
     #[arg(
@@ -573,6 +582,7 @@ impl NodeArgs {
             config: self.config,
             name: self.name.or(file.name),
             listen: self.listen.or(file.listen),
+            also_listen: self.also_listen.or(file.also_listen),
             data: self.data.or(file.data),
             bootstrap: list_or(self.bootstrap, file.bootstrap),
             closed: self.closed || file.closed,

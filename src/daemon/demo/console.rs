@@ -136,7 +136,7 @@ pub(super) fn start(
         ..serve::Settings::default()
     };
 
-    serve::serve(listener, settings, app, |_, _| ())
+    serve::serve(vec![listener], settings, app, |_, _| ())
 }
 
 /// Middleware that applies [`check`] to every request.

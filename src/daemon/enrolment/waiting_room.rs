@@ -81,7 +81,8 @@ impl WaitingRoom {
             tunnels: None,
         };
 
-        let server = serve::serve(listener.try_clone()?, settings, app, |connection, data| {
+        let listeners = vec![listener.try_clone()?];
+        let server = serve::serve(listeners, settings, app, |connection, data| {
             transport::on_connect(connection, data);
             gossip::on_connect(connection, data);
         })?;

@@ -39,11 +39,11 @@ pub(super) struct Server {
     pub(super) sites: Arc<Sites>,
 }
 
-/// Starts the server on `listener`. Each of its threads calls `make_service`, because a service
+/// Starts the server on `listeners`. Each of its threads calls `make_service`, because a service
 /// cannot be shared between threads.
 pub(super) fn start(
     config: &NodeConfig,
-    listener: Listener,
+    listeners: Vec<Listener>,
     backend: &Backend,
     edge: &Edge,
     tasks: Tasks,
@@ -89,7 +89,7 @@ pub(super) fn start(
             .wrap(from_fn(request::observe))
     };
     let on_connect = http::on_connect(config.client_timeout.idle);
-    let handle = serve::serve(listener, settings, app, move |connection, data| {
+    let handle = serve::serve(listeners, settings, app, move |connection, data| {
         on_connect(connection, data);
         gossip::on_connect(connection, data);
     })?;

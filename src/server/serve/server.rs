@@ -9,6 +9,7 @@ use std::io;
 use std::net::TcpListener;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use actix_http::error::DispatchError;
@@ -65,9 +66,9 @@ impl Stopping {
 }
 
 impl Server {
-    /// Starts to accept connections on `listener`.
+    /// Starts to accept connections on `listeners`.
     pub(super) fn start(
-        listener: Listener,
+        listeners: Vec<Listener>,
         workers: usize,
         drain: Duration,
         start_worker: StartWorker,
@@ -80,9 +81,20 @@ impl Server {
             stopping: stopping.clone(),
             is_running,
         };
-        match listener {
-            Listener::Tcp(listener) => acceptor.spawn_for_tcp(listener, workers)?,
-            Listener::Pipes(listener) => acceptor.spawn_for_pipes(listener),
+
+        let mut sockets = Vec::new();
+        let mut pipes = Vec::new();
+        for listener in listeners {
+            match listener {
+                Listener::Tcp(listener) => sockets.push(listener),
+                Listener::Pipes(listener) => pipes.push(listener),
+            }
+        }
+        // A host is either real or simulated, so one of the two lists is empty.
+        if pipes.is_empty() {
+            acceptor.spawn_for_tcp(sockets, workers)?;
+        } else {
+            acceptor.spawn_for_pipes(pipes);
         }
         Ok(Self { stopping, running })
     }
@@ -111,7 +123,7 @@ struct Acceptor {
 
 impl Acceptor {
     /// Starts actix-server with so many `workers`.
-    fn spawn_for_tcp(self, listener: TcpListener, workers: usize) -> io::Result<()> {
+    fn spawn_for_tcp(self, listeners: Vec<TcpListener>, workers: usize) -> io::Result<()> {
         let start_worker = Arc::clone(&self.start_worker);
         let stopping = self.stopping.clone();
         // actix-server takes a factory, which creates the service that handles each accepted
@@ -123,12 +135,15 @@ impl Acceptor {
                 Ok::<_, ()>(fn_service(move |tcp| serve(Socket::Tcp(tcp))))
             }
         };
-        let server = actix_server::Server::build()
+        let mut builder = actix_server::Server::build()
             .disable_signals()
             .shutdown_timeout(self.drain.as_secs())
-            .workers(workers)
-            .listen("http", listener, move || fn_factory(factory.clone()))?
-            .run();
+            .workers(workers);
+        for listener in listeners {
+            let factory = factory.clone();
+            builder = builder.listen("http", listener, move || fn_factory(factory.clone()))?;
+        }
+        let server = builder.run();
 
         let handle = server.handle();
         threads::spawn(async move {
@@ -151,15 +166,15 @@ impl Acceptor {
     }
 
     /// Starts one worker, in local tasks.
-    fn spawn_for_pipes(self, listener: Arc<dyn PipeListener>) {
+    fn spawn_for_pipes(self, listeners: Vec<Arc<dyn PipeListener>>) {
         actix_rt::spawn(async move {
-            threads::with_own_tasks(self.serve_pipes(listener)).await;
+            threads::with_own_tasks(self.serve_pipes(listeners)).await;
             drop(self.is_running);
         });
     }
 
     /// Serves each connection in a task of its own, until the server has to end.
-    async fn serve_pipes(&self, listener: Arc<dyn PipeListener>) {
+    async fn serve_pipes(&self, listeners: Vec<Arc<dyn PipeListener>>) {
         let Ok(serve) = (self.start_worker)(self.stopping.clone()).await else {
             tracing::error!("the HTTP server stopped: its worker cannot start");
             return;
@@ -168,7 +183,7 @@ impl Acceptor {
         let connections = watch::Sender::new(());
         let accepting = async {
             loop {
-                let socket = poll_fn(|context| listener.poll_accept(context)).await;
+                let socket = poll_fn(|context| poll_accept_any(&listeners, context)).await;
                 let serving = serve(socket);
                 let is_open = connections.subscribe();
                 actix_rt::spawn(async move {
@@ -184,9 +199,18 @@ impl Acceptor {
             never = accepting => never,
         };
 
-        drop(listener);
+        drop(listeners);
         if how == Stop::Gracefully {
             timeout(self.drain, connections.closed()).await.ok();
         }
     }
+}
+
+/// Takes the next connection of the first of `listeners` that has one.
+fn poll_accept_any(listeners: &[Arc<dyn PipeListener>], context: &mut Context<'_>) -> Poll<Socket> {
+    listeners
+        .iter()
+        .map(|listener| listener.poll_accept(context))
+        .find(Poll::is_ready)
+        .unwrap_or(Poll::Pending)
 }

@@ -159,7 +159,7 @@ where
         workers: Some(1),
         ..Settings::default()
     };
-    serve(listener, settings, app, |_, _| ()).unwrap();
+    serve(vec![listener], settings, app, |_, _| ()).unwrap();
     #[expect(clippy::disallowed_methods, reason = "these tests use real sockets")]
     let connecting = TcpStream::connect(address);
     connecting.await.unwrap()
