@@ -133,6 +133,8 @@ pub struct NodeConfig {
     pub key: Option<ConfiguredKey>,
     /// The buckets that S3 clients need not create.
     pub buckets: Vec<String>,
+    /// Whether the buckets that this node creates ignore ACLs.
+    pub ignore_acls: bool,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.
@@ -252,6 +254,7 @@ impl NodeConfig {
             allow_origin: args.allow_origin.iter().map(|url| trim_url(url)).collect(),
             key,
             buckets: bucket_names(&args.s3_bucket),
+            ignore_acls: args.ignore_acls,
             public_blobs: args.public_blobs,
             plain_keys: args.plain_keys,
             setup: args.apply.as_deref().map(secret::read_setup).transpose()?,

@@ -178,7 +178,9 @@ pub(super) async fn create_bucket(
 ) -> OperationResult<dto::CreateBucketOutput> {
     let name = &input.bucket;
     check_place(name, "").map_err(Error::Object)?;
-    let is_public = call.canned_acl(&BucketConfig::default())? == Some(Acl::PublicRead);
+    // A bucket that will ignore the ACLs of its objects ignores its own too.
+    let defaults = call.service.buckets.default_config();
+    let is_public = call.acl_of_new_object(&defaults)? == Some(Acl::PublicRead);
     let has_locks = input.object_lock_enabled_for_bucket == Some(true);
     let tags = tags::of_new_bucket(call)?;
     // Setting any of these later would need these actions too.

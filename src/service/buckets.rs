@@ -74,6 +74,8 @@ pub struct Buckets {
     pub(crate) blobs: Arc<Blobs>,
     /// The owner of these buckets.
     pub owner: OwnerId,
+    /// Whether the buckets that this node creates ignore ACLs.
+    ignore_acls: bool,
 }
 
 /// A bucket and its settings.
@@ -192,11 +194,20 @@ impl Service {
 
 impl Buckets {
     /// Creates the bucket operations for this node's own owner.
-    pub fn new(store: Store, blobs: Blobs) -> Self {
+    pub fn new(store: Store, blobs: Blobs, ignore_acls: bool) -> Self {
         Self {
             owner: store.identity().owner(),
             store,
             blobs: Arc::new(blobs),
+            ignore_acls,
+        }
+    }
+
+    /// Returns the settings of a bucket that a client creates at this node without choosing any.
+    pub fn default_config(&self) -> BucketConfig {
+        BucketConfig {
+            ignores_acls: self.ignore_acls,
+            ..BucketConfig::default()
         }
     }
 
@@ -354,6 +365,8 @@ impl Buckets {
         }
         let only_site = BucketConfig {
             site: Some(site.clone()),
+            // This may be the default of the node that has created the bucket.
+            ignores_acls: bucket.config.ignores_acls,
             ..BucketConfig::default()
         };
         Ok(bucket.config == only_site && !self.store.has_objects(self.owner, &bucket.name)?)
@@ -461,8 +474,9 @@ impl Buckets {
                 return Ok(SettingsEdit::Keep);
             }
 
-            let defaults = BucketConfig::default();
+            let defaults = self.default_config();
             let mut config = initial_config(record);
+            config.ignores_acls = defaults.ignores_acls;
             change(&mut config);
             let may_be_strong = self.blobs.barriers.orders_buckets();
             check_change(name, &defaults, &config, may_be_strong)?;
@@ -650,7 +664,8 @@ impl Buckets {
         // No action of S3 changes a quota.
         let is_admin =
             may(Action::PutBucketPolicy)? && (!bucket.config.has_quota() || may(Action::Admin)?);
-        if bucket.config != defaults && !is_admin {
+        let has_settings = bucket.config != defaults && bucket.config != self.default_config();
+        if has_settings && !is_admin {
             return Err(Denial::HasSettings.into());
         }
         let mut owner = self.owner_settings()?;

@@ -165,7 +165,7 @@ impl Service {
         tasks: Tasks,
     ) -> impl Fn() -> Self + Clone + Send {
         let blobs = Blobs::new(store.clone(), driver.clone(), tasks, &settings);
-        let buckets = Buckets::new(store.clone(), blobs.clone());
+        let buckets = Buckets::new(store.clone(), blobs.clone(), settings.ignore_acls);
         let checker = FileChecker {
             store: store.clone(),
             driver: driver.clone(),

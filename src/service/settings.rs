@@ -51,6 +51,8 @@ pub struct Settings {
     pub joining: JoinGate,
     /// A gate that is closed until the node has applied its setup file.
     pub unapplied: Gate,
+    /// Whether the buckets that this node creates ignore ACLs.
+    pub ignore_acls: bool,
     /// Whether a new blob outside buckets is public unless its upload says otherwise.
     pub public_blobs: bool,
     /// Whether the node accepts keys that come by plain HTTP from public addresses.

@@ -348,6 +348,15 @@ pub struct NodeArgs {
         help_heading = "Access"
     )]
     pub(super) s3_bucket: Vec<String>,
+    /// Make the buckets that clients create at this node ignore ACLs, as at MinIO; see `gossip-cdn
+    /// bucket set`
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_IGNORE_ACLS",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Access"
+    )]
+    pub(super) ignore_acls: bool,
     /// On a locked node: make new blobs outside buckets public, unless their upload says otherwise
     #[arg(
         long,
@@ -618,6 +627,7 @@ impl NodeArgs {
             old_secret: file.old_secret,
             secret_variables: self.secret_variables,
             s3_bucket: list_or(self.s3_bucket, file.s3_bucket),
+            ignore_acls: self.ignore_acls || file.ignore_acls,
             public_blobs: self.public_blobs || file.public_blobs,
             plain_keys: self.plain_keys || file.plain_keys,
             apply: self.apply.or(file.apply),

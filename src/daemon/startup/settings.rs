@@ -56,6 +56,7 @@ pub(super) fn for_service(
         has_configured_secret: config.secrets.is_some(),
         founds_if_empty: is_locked && config.founds_if_empty(),
         is_exposed: !is_locked && listens_beyond_loopback,
+        ignore_acls: config.ignore_acls,
         public_blobs: config.public_blobs,
         root_key: config.key.as_ref().and_then(|key| key.root.clone()),
         buckets: config.buckets.clone(),
