@@ -18,6 +18,7 @@ mod hosts;
 mod join;
 mod lan;
 mod limits;
+mod minio_volume;
 mod peers;
 mod rates;
 mod remote_tier;
@@ -287,6 +288,7 @@ impl NodeConfig {
             demo_console: None,
         };
         config.check()?;
+        minio_volume::refuse(&config)?;
         Ok(config)
     }
 
