@@ -232,6 +232,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
         findings.push(check_bootstrap(address, *registered));
     }
     findings.extend(check_exposure(&status));
+    findings.extend(check_root_key(&status));
     findings.extend(check_plain_keys(&status));
     findings.extend(check_certificate(&status));
     findings.extend(check_jobs(&status));
@@ -368,6 +369,18 @@ fn check_exposure(status: &StatusResponse) -> Option<Finding> {
                   reach it can read, write and delete";
     let remedy = "listen on 127.0.0.1 only, or start a locked node with a new data folder: see \
                   docs/access.md";
+    Some(Finding::warning("access", detail, remedy))
+}
+
+/// Warns if the root key has MinIO's default password.
+fn check_root_key(status: &StatusResponse) -> Option<Finding> {
+    if !status.well_known_root_key {
+        return None;
+    }
+    let detail = "the root key's secret is minioadmin, which everybody knows, so anyone who can \
+                  reach the node can read, write and delete";
+    let remedy = "restart the node with another secret in GOSSIP_CDN_ROOT_SECRET or \
+                  MINIO_ROOT_PASSWORD";
     Some(Finding::warning("access", detail, remedy))
 }
 

@@ -47,6 +47,9 @@ pub struct StatusResponse {
     /// Whether the node is open and listens beyond loopback, so that anybody who reaches it can
     /// read, write and delete.
     pub exposed: bool,
+    /// Whether the secret of the root key is `minioadmin`. It is true only for an admin.
+    #[serde(default)]
+    pub well_known_root_key: bool,
     /// How the node stands with its network.
     #[serde(flatten)]
     pub standing: Standing,

@@ -66,3 +66,10 @@ pub struct Settings {
     /// The URL of the demo's console, if the node is part of a demo.
     pub demo_console: Option<String>,
 }
+
+impl Settings {
+    /// Returns whether the node has a root key whose secret everybody knows.
+    pub fn has_well_known_root_key(&self) -> bool {
+        self.root_key.as_ref().is_some_and(RootKey::is_well_known)
+    }
+}

@@ -117,6 +117,12 @@ pub(super) fn log_who_has_access(config: &NodeConfig, settings: &Settings) {
         ),
         None => {}
     }
+    if settings.has_well_known_root_key() {
+        tracing::warn!(
+            "the root key's secret is minioadmin, which everybody knows: anybody who can reach \
+             this node can read, write and delete everything; choose another secret"
+        );
+    }
     for warning in &config.warnings {
         tracing::warn!("{warning}");
     }

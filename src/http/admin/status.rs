@@ -10,7 +10,7 @@ use gossip_cdn_service::admin::StatusContext;
 use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_sites::Sites;
 
-use crate::auth::may::{MayCreateBlob, MayReadNode};
+use crate::auth::may::{MayAdmin, MayCreateBlob, MayReadNode};
 use crate::errors::HttpError;
 use crate::{State, auth, uncached_json};
 
@@ -23,6 +23,7 @@ use crate::{State, auth, uncached_json};
 pub(crate) async fn status(
     may_read: Result<MayReadNode, HttpError>,
     may_write: Option<MayCreateBlob>,
+    may_admin: Option<MayAdmin>,
     request: HttpRequest,
     service: Data<Service>,
     ready: Data<Ready>,
@@ -46,6 +47,7 @@ pub(crate) async fn status(
 
     let surroundings = StatusContext {
         may_write: may_write.is_some(),
+        is_admin: may_admin.is_some(),
         certificate_expiry: (state.certificate_expiry)(),
         cache,
         scrub: super::scrub::describe(state.scrub.state()),

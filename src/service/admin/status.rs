@@ -28,6 +28,8 @@ use crate::{Error, Service};
 pub struct StatusContext {
     /// Whether the client may upload.
     pub may_write: bool,
+    /// Whether the client may administer the node.
+    pub is_admin: bool,
     /// When the certificate for clients expires; `None` if the node is not meant to have one.
     pub certificate_expiry: Option<WallTime>,
     /// The HTTP cache, as far as the client may see it.
@@ -67,6 +69,7 @@ impl Service {
             uncallable: status.uncallable,
             stalled_links: self.links.stalled(),
             exposed: self.settings.is_exposed,
+            well_known_root_key: surroundings.is_admin && self.settings.has_well_known_root_key(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: wire::VERSION,
             incompatible: status

@@ -59,6 +59,13 @@ pub struct RootKey {
     pub secret: Secret,
 }
 
+impl RootKey {
+    /// Returns whether the secret is MinIO's default password, which everybody knows.
+    pub fn is_well_known(&self) -> bool {
+        self.secret.reveal() == "minioadmin"
+    }
+}
+
 /// A key that this node knows.
 pub struct KnownKey {
     /// The secret.
