@@ -26,6 +26,7 @@ jobs:
         run: rustup toolchain install
       - name: Check that the tag names the version in Cargo.toml
         run: test "v$(cargo pkgid gossip-cdn | sed 's/.*[#@]//')" = "$GITHUB_REF_NAME"
+      - run: sudo apt-get update && sudo apt-get install --yes busybox-static
       - run: deploy/package
       - uses: actions/upload-artifact@v4
         with:
