@@ -1,4 +1,10 @@
-# The number of nodes. Three survive the loss of one.
+# For the `condition` of a chart that depends on this one. The templates do not read it.
+enabled: true
+
+# The name of the StatefulSet and its service. The default comes from the name of the release. Never change it later.
+fullnameOverride: ""
+
+# The number of nodes. Three survive the loss of one. A single one keeps one copy of each file.
 replicas: 3
 
 image:
@@ -39,6 +45,30 @@ service:
   port: 7701
   annotations: {}
 
+ingress:
+  enabled: false
+  className: ""
+  # Many controllers limit the size of uploads, unless an annotation lifts that limit.
+  annotations: {}
+  # The names that it leads to the nodes, which may include those of sites. The default is the list `hosts` above.
+  hosts: []
+  # As in an Ingress: `[{ secretName: files-tls, hosts: [files.example.org] }]`
+  tls: []
+
+# Replaces the pod's whole security context, which by default has 65532 as the user and the group of the volume.
+# OpenShift chooses those itself, so use `{ runAsNonRoot: true, fsGroupChangePolicy: OnRootMismatch }` there.
+podSecurityContext: {}
+
+# The security context of the container.
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: { drop: [ALL] }
+
+# Further volumes and their mounts, as in a pod, for example for backups or a certificate.
+extraVolumes: []
+extraVolumeMounts: []
+
 resources:
   requests:
     cpu: 250m
@@ -51,3 +81,7 @@ clusterDomain: cluster.local
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+# An existing service account. Its token is not mounted.
+serviceAccountName: ""

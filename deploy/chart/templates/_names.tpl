@@ -1,6 +1,7 @@
 {{/* The label that a StatefulSet gives its pods has room for a name of 52 characters. */}}
 {{- define "gossip-cdn.name" -}}
-{{- contains .Chart.Name .Release.Name | ternary .Release.Name (print .Release.Name "-" .Chart.Name) | trunc 52 | trimSuffix "-" -}}
+{{- $name := contains .Chart.Name .Release.Name | ternary .Release.Name (print .Release.Name "-" .Chart.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 52 | trimSuffix "-" -}}
 {{- end -}}
 
 {{- define "gossip-cdn.selector" -}}
