@@ -3,11 +3,13 @@
 
 use gossip_cdn_protocol::model::condition::{Cause, Condition, Precondition};
 use gossip_cdn_schema::preconditions::{Preconditions, ReadOutcome};
+use gossip_cdn_server::request::id_of;
 use gossip_cdn_service::Error;
 use gossip_cdn_service::blobs::WriteOptions;
 use gossip_cdn_service::read::Found;
 use s3s::dto::Timestamp;
 
+use super::access::circumstances::client_address;
 use super::errors::{ApiError, api_error};
 use super::request::{Call, Request};
 use super::wall_time;
@@ -123,9 +125,17 @@ pub(super) fn write_options(call: &Call, condition: Condition) -> WriteOptions {
         .header("amz-sdk-invocation-id")
         .filter(|id| !id.is_empty())
         .map(str::to_owned);
+    let request = &call.request;
+    let writer = call.service.writer_of(
+        &call.principal,
+        client_address(request),
+        id_of(&request.http),
+        request.header("user-agent"),
+    );
     WriteOptions {
         condition,
         name,
+        writer,
         awaits_visibility: true,
         cause: cause_of(call),
         ..WriteOptions::default()

@@ -5,10 +5,13 @@ mod backlog;
 mod delivery;
 mod message;
 
+use std::net::IpAddr;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_platform::clock;
-use gossip_cdn_protocol::model::bucket::events::{EventRule, is_webhook_name};
+use gossip_cdn_protocol::model::bucket::events::{EventRule, Writer, is_webhook_name};
+use gossip_cdn_protocol::model::encryption::Confidential;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::is_bucket_name;
@@ -32,6 +35,25 @@ pub const MAX_WAITING: u64 = 1_000_000;
 const SECRET_PREFIX: &str = "whsec_";
 
 impl Service {
+    /// Describes a client's request for the events of its writes. Returns `None` if this node lacks
+    /// the key that hides it from guests, which is no reason to refuse a write.
+    pub fn writer_of(
+        &self,
+        principal: &Principal,
+        address: IpAddr,
+        request: String,
+        agent: Option<&str>,
+    ) -> Option<Box<Confidential<Writer>>> {
+        let (_, key) = self.identify(principal, address);
+        let writer = Writer {
+            key: key.as_deref().map(shortened),
+            address: address.to_canonical(),
+            request,
+            agent: shortened(agent.unwrap_or_default()),
+        };
+        self.encryption.store_writer(&writer).ok().map(Box::new)
+    }
+
     /// Adds a webhook to `settings`, or changes it there, and returns its endpoint. Stores nothing.
     /// A field that the request leaves out keeps its old value, or gets a default.
     pub fn set_webhook(
@@ -71,6 +93,11 @@ impl Service {
         }
         // An empty token means that none is sent.
         endpoint.bearer = endpoint.bearer.filter(|token| !token.reveal().is_empty());
+        if endpoint.bearer.is_some() && split_user(&endpoint.url).1.is_some() {
+            let why = "A webhook can have a token or a user in its URL, but not both. An empty \
+                       token removes the earlier one.";
+            return Err(Error::Invalid("bad-webhook", why.to_owned()));
+        }
 
         let old_limit = old.map(|old| old.max_waiting);
         let webhook = Webhook {
@@ -212,16 +239,15 @@ fn validate(name: &str, request: &WebhookRequest) -> Result<(), String> {
         return Err(why.to_owned());
     }
     if !is_http_url(&request.url) || !is_short_ascii(&request.url) {
-        let why =
-            "The URL of a webhook must begin with http:// or https://, and have no user name.";
+        let why = "The URL of a webhook must begin with http:// or https://, and have no spaces.";
         return Err(why.to_owned());
     }
     if let Some(token) = &request.token
-        && !is_short_ascii(token.reveal())
+        && !is_token(token.reveal())
     {
         return Err(format!(
-            "A token must have at most {MAX_TEXT} characters of ASCII, and no spaces. Leave out \
-             the word Bearer."
+            "A token must have at most {MAX_TEXT} characters of ASCII. Its only space may follow a \
+             scheme, as in `Basic dTpw`."
         ));
     }
     if let Some(secret) = &request.secret
@@ -243,15 +269,37 @@ fn validate(name: &str, request: &WebhookRequest) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns whether `url` is an HTTP or HTTPS URL without a user name.
+/// Returns whether `url` is an HTTP or HTTPS URL.
 fn is_http_url(url: &str) -> bool {
     let Ok(uri) = url.parse::<http::Uri>() else {
         return false;
     };
-    let Some(authority) = uri.authority() else {
-        return false;
-    };
-    matches!(uri.scheme_str(), Some("http" | "https")) && !authority.as_str().contains('@')
+    matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some()
+}
+
+/// Returns `url` without its user and password, and those as the URL has them.
+fn split_user(url: &str) -> (String, Option<&str>) {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    match authority.rsplit_once('@') {
+        Some((user, host)) => (format!("{scheme}://{host}{path}"), Some(user)),
+        None => (url.to_owned(), None),
+    }
+}
+
+/// Returns as much of `text` as a [`Writer`] has room for.
+fn shortened(text: &str) -> String {
+    let (kept, _) = text.split_at(text.floor_char_boundary(Writer::MAX_TEXT));
+    kept.to_owned()
+}
+
+/// Returns whether `text` is a bearer token, or a scheme and its credentials.
+fn is_token(text: &str) -> bool {
+    match text.split_once(' ') {
+        Some(("", _) | (_, "")) => false,
+        Some(_) => is_short_ascii(&text.replacen(' ', "-", 1)),
+        None => is_short_ascii(text),
+    }
 }
 
 /// Returns whether `text` is at most [`MAX_TEXT`] bytes of printable ASCII without spaces.

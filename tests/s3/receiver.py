@@ -5,13 +5,14 @@ import http.server
 import threading
 from urllib.parse import unquote_plus
 
+from harness import wait_until
 from standardwebhooks import Webhook
 
 
 class Receiver:
     """Adds the webhook `name` at a node. While `is_down`, it closes each connection without an answer."""
 
-    def __init__(self, node, name, **settings):
+    def __init__(self, node, name, user="", **settings):
         self.is_down = False
         self.requests = []
         receiver = self
@@ -36,13 +37,18 @@ class Receiver:
 
         server = Server(("127.0.0.1", 0), Handler)
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        stored = node.ask("PUT", f"/-/webhooks/{name}", {"url": f"http://127.0.0.1:{server.server_port}/", **settings})
+        stored = node.ask("PUT", f"/-/webhooks/{name}", {"url": f"http://{user}127.0.0.1:{server.server_port}/", **settings})
         self.arn, self.verifier = stored["arn"], Webhook(stored["secret"])
 
     def subscribe(self, s3, bucket, events=("s3:ObjectCreated:*", "s3:ObjectRemoved:*"), **more):
         rules = [{"QueueArn": self.arn, "Events": [*events], **more}]
         s3.put_bucket_notification_configuration(Bucket=bucket, NotificationConfiguration={"QueueConfigurations": rules})
         return rules
+
+    def records(self, count):
+        """Waits for so many events, and returns the record of each once."""
+        wait_until(f"{count} events have come", lambda: len(self.first_deliveries()) >= count)
+        return [*{record["s3"]["object"]["sequencer"]: record for _, message in self.requests[:] for record in message["Records"]}.values()]
 
     def first_deliveries(self):
         """The key, the name, the version id and the sequencer of each event."""

@@ -39,7 +39,8 @@ pub(crate) struct SetArgs {
     name: String,
     /// Where the nodes post the events
     url: String,
-    /// Send the text in this file as a bearer token
+    /// Send the text in this file as a bearer token, or as it is if it begins with a scheme such as
+    /// `Basic`
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// How many events may wait before the oldest are dropped [default: 1000000]

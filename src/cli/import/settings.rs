@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use gossip_cdn_model::bucket::events::{EventKind, EventRule};
+use gossip_cdn_model::bucket::events::{Dialect, EventRule};
 use gossip_cdn_model::grant::policy::Policy;
 use gossip_cdn_model::object::import::ImportState;
 use gossip_cdn_schema::buckets::import::ExistingBucket;
@@ -452,7 +452,8 @@ fn without_extensions(mut document: String, losses: &mut Vec<String>) -> String 
 fn describe_extension(element: Node<'_, '_>) -> Option<String> {
     let name = element.tag_name().name();
     let text = element.text().unwrap_or_default();
-    if name == "Event" && !EventKind::is_supported(text) {
+    let queue = element.parent().and_then(|rule| text_of(rule, "Queue"));
+    if name == "Event" && !Dialect::of(queue.unwrap_or_default()).supports(text) {
         Some(format!("its events {text}"))
     } else if EXCLUSIONS.contains(&name) {
         Some("its exclusions from versioning".to_owned())

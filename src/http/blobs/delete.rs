@@ -137,7 +137,7 @@ pub(crate) async fn remove_from(
     blob: BlobId,
 ) -> Result<HttpResponse, Error> {
     let author = principal(request);
-    let options = upload::write_options(request.headers(), None)?;
+    let options = upload::write_options(service, request, None)?;
     let began = service.now();
     let written = match place {
         Some((bucket, _key)) => {

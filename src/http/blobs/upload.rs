@@ -28,6 +28,7 @@ use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_schema::time::Span;
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::preconditions::preconditions_of;
+use gossip_cdn_server::request::{id_of, sender_of};
 use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::auth::{Denial, Resource};
 use gossip_cdn_service::blobs::{Arrived, Copies, Shape, WriteOptions};
@@ -406,7 +407,7 @@ async fn store_raw(upload: &Upload, target: Target) -> Result<HttpResponse, Erro
     // Reject what can be rejected before the body is read.
     refuse_partial(headers)?;
     let expires = query.expires(service.now())?;
-    let options = write_options(headers, copies)?;
+    let options = write_options(service, request, copies)?;
     service.blobs.check_condition(target.blob, &options).await?;
     let expected_digests = digests::expected(headers).map_err(bad_digest)?;
     let (kind, mut detector) = metadata_of(upload, &target, expires)?;
@@ -555,7 +556,7 @@ async fn restore(
     auth::check(request, Action::GetObject, Resource::Blob(blob))?;
     let version = version.parse::<VersionId>()?;
     service.authorize_rewrite(&auth::principal(request), blob, version)?;
-    let options = write_options(request.headers(), copies)?;
+    let options = write_options(service, request, copies)?;
 
     while let Some(chunk) = body.next().await {
         let chunk =
@@ -576,9 +577,18 @@ async fn restore(
 
 /// Builds the options of a write from the request's preconditions and its `Idempotency-Key`.
 pub(crate) fn write_options(
-    headers: &HeaderMap,
+    service: &Service,
+    request: &HttpRequest,
     copies: Option<Copies>,
 ) -> Result<WriteOptions, Error> {
+    let headers = request.headers();
+    let agent = headers.get("user-agent");
+    let writer = service.writer_of(
+        &auth::principal(request),
+        sender_of(request).address,
+        id_of(request),
+        agent.and_then(|value| value.to_str().ok()),
+    );
     let condition = preconditions_of(headers)
         .of_write()
         .map_err(|error| Error::Invalid("bad-precondition", error.to_string()))?;
@@ -586,6 +596,7 @@ pub(crate) fn write_options(
         condition,
         name: idempotency_key(headers)?,
         copies,
+        writer,
         ..WriteOptions::default()
     })
 }

@@ -1,17 +1,46 @@
 //! Bucket events: what can happen to an object, and the rules that send it to a webhook (proposal
 //! 0064).
+//!
+//! A rule means what it would at the server whose ARN it has: see [`Dialect`].
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
+use wildmatch::WildMatch;
 
-use crate::encryption::{Encrypted, FileSummary};
+use crate::encryption::{Confidential, Details, Encrypted, FileSummary, SecretField};
 use crate::is_default;
+use crate::object::THUMBNAIL_HEADERS;
+use crate::object::lock::Retention;
 use crate::object::version_id::ObjectVersionId;
 use crate::time::WallTime;
+use crate::version::Payload;
 
 /// Most rules of a bucket.
 pub const MAX_EVENT_RULES: usize = 32;
 /// Longest name of a webhook, in bytes.
 const MAX_WEBHOOK_NAME: usize = 64;
+/// Most bytes of a key pattern after its first `*`. The leader may compare them at each position of
+/// each key.
+const MAX_PATTERN_TAIL: usize = 128;
+/// Most bytes of an encrypted file's details that an event copies. They have the headers, but also
+/// grow with the number of parts.
+const MAX_COPIED_DETAILS: usize = 16 << 10;
+
+/// Whose names, filters and fields a rule and its events have.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
+#[serde(rename_all = "snake_case")]
+pub enum Dialect {
+    /// Those of Amazon S3.
+    #[default]
+    Amazon,
+    /// Those of MinIO. Filters have wildcards, an expiry is a delete, and a change of tags or locks
+    /// counts as a creation.
+    Minio,
+}
 
 /// Sends some events of a bucket to a webhook.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -58,6 +87,34 @@ pub enum EventKind {
     TagsDeleted,
     /// The ACL of a version was set.
     Acl,
+    /// The retention of a version was set.
+    Retention,
+    /// The legal hold of a version was set.
+    LegalHold,
+}
+
+/// The request that has caused a write, as the write's events describe it.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Writer {
+    /// The id of the client's key; `None` for a client without one.
+    pub key: Option<String>,
+    /// The client's address.
+    pub address: IpAddr,
+    /// The id of the request.
+    pub request: String,
+    /// The beginning of its `User-Agent`.
+    pub agent: String,
+}
+
+/// The headers of an object, in the form in which its record has them.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EventHeaders {
+    /// The headers by their lowercase names.
+    Plain(BTreeMap<String, String>),
+    /// The details of an encrypted file, which include its headers.
+    Encrypted(Encrypted<Details>),
 }
 
 /// One write, as a webhook hears of it.
@@ -71,10 +128,9 @@ pub struct BucketEvent {
     /// The id of the rule.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rule: String,
-    /// Whether that rule has MinIO's form of an ARN. Its receiver then expects MinIO's spelling of
-    /// names and keys.
+    /// The dialect of that rule.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub is_minio_style: bool,
+    pub dialect: Dialect,
     /// The name of the bucket.
     pub bucket: String,
     /// The key.
@@ -88,6 +144,50 @@ pub struct BucketEvent {
     /// Has the real entity tag, if the object is encrypted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub encrypted: Option<Encrypted<FileSummary>>,
+    /// The object's headers. Only MinIO's dialect has them.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub headers: Option<EventHeaders>,
+    /// The version's retention, which MinIO shows among the headers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retention: Option<Retention>,
+    /// Whether its legal hold is on, which MinIO shows there too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub legal_hold: Option<bool>,
+    /// `None` if the write names no request, as for an expiry.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub writer: Option<Confidential<Writer>>,
+}
+
+impl SecretField for Writer {
+    const NAME: &str = "writer";
+}
+
+impl Writer {
+    /// Most bytes of each text of a writer.
+    pub const MAX_TEXT: usize = 256;
+    /// Most bytes of JSON that a writer can have in either form.
+    pub const MAX_BYTES: usize = 4 << 10;
+}
+
+impl EventHeaders {
+    /// Returns the headers of the object in `payload`, or `None` if an event has no room for them.
+    pub fn of(payload: &Payload) -> Option<Self> {
+        let Some(fields) = payload.encrypted_fields() else {
+            return Some(Self::without_thumbnail(payload.object()?.headers.clone()));
+        };
+        let has_room = fields.details.plain_size() <= MAX_COPIED_DETAILS;
+        has_room.then(|| Self::Encrypted(fields.details.clone()))
+    }
+
+    /// Returns the headers among the decrypted `details` of a file.
+    pub fn of_details(details: Details) -> Self {
+        Self::without_thumbnail(details.into_headers())
+    }
+
+    fn without_thumbnail(mut headers: BTreeMap<String, String>) -> Self {
+        headers.retain(|name, _| !THUMBNAIL_HEADERS.contains(&name.as_str()));
+        Self::Plain(headers)
+    }
 }
 
 /// Returns whether a webhook may have this name.
@@ -104,7 +204,7 @@ pub fn arn_of(webhook: &str) -> String {
 }
 
 impl EventKind {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 13] = [
         Self::Put,
         Self::Post,
         Self::Copy,
@@ -116,39 +216,77 @@ impl EventKind {
         Self::TagsPut,
         Self::TagsDeleted,
         Self::Acl,
+        Self::Retention,
+        Self::LegalHold,
     ];
 
-    /// Returns this event's name in S3.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Put => "s3:ObjectCreated:Put",
-            Self::Post => "s3:ObjectCreated:Post",
-            Self::Copy => "s3:ObjectCreated:Copy",
-            Self::Completion => "s3:ObjectCreated:CompleteMultipartUpload",
-            Self::Delete => "s3:ObjectRemoved:Delete",
-            Self::Marker => "s3:ObjectRemoved:DeleteMarkerCreated",
-            Self::Expiry => "s3:LifecycleExpiration:Delete",
-            Self::ExpiryMarker => "s3:LifecycleExpiration:DeleteMarkerCreated",
-            Self::TagsPut => "s3:ObjectTagging:Put",
-            Self::TagsDeleted => "s3:ObjectTagging:Delete",
-            Self::Acl => "s3:ObjectAcl:Put",
-        }
-    }
-
-    /// Returns whether `pattern` matches at least one kind of event.
-    pub fn is_supported(pattern: &str) -> bool {
-        Self::ALL.iter().any(|kind| kind.matches(pattern))
+    /// Returns this event's name in `dialect`, or `None` if that has no such event.
+    pub fn name(self, dialect: Dialect) -> Option<&'static str> {
+        use Dialect::{Amazon, Minio};
+        Some(match (self, dialect) {
+            (Self::Put, _) => "s3:ObjectCreated:Put",
+            (Self::Post, _) => "s3:ObjectCreated:Post",
+            (Self::Copy, _) => "s3:ObjectCreated:Copy",
+            (Self::Completion, _) => "s3:ObjectCreated:CompleteMultipartUpload",
+            (Self::Delete, _) | (Self::Expiry, Minio) => "s3:ObjectRemoved:Delete",
+            (Self::Marker, _) | (Self::ExpiryMarker, Minio) => {
+                "s3:ObjectRemoved:DeleteMarkerCreated"
+            }
+            (Self::Expiry, Amazon) => "s3:LifecycleExpiration:Delete",
+            (Self::ExpiryMarker, Amazon) => "s3:LifecycleExpiration:DeleteMarkerCreated",
+            (Self::TagsPut, Amazon) => "s3:ObjectTagging:Put",
+            (Self::TagsPut, Minio) => "s3:ObjectCreated:PutTagging",
+            (Self::TagsDeleted, Amazon) => "s3:ObjectTagging:Delete",
+            (Self::TagsDeleted, Minio) => "s3:ObjectCreated:DeleteTagging",
+            (Self::Acl, Amazon) => "s3:ObjectAcl:Put",
+            (Self::Retention, Minio) => "s3:ObjectCreated:PutRetention",
+            (Self::LegalHold, Minio) => "s3:ObjectCreated:PutLegalHold",
+            (Self::Acl, Minio) | (Self::Retention | Self::LegalHold, Amazon) => return None,
+        })
     }
 
     /// Returns whether `pattern` is this event's name, or a wildcard for its group, such as
     /// `s3:ObjectCreated:*`.
-    fn matches(self, pattern: &str) -> bool {
-        let Some(wanted_group) = pattern.strip_suffix(":*") else {
-            return pattern == self.name();
+    fn matches(self, pattern: &str, dialect: Dialect) -> bool {
+        let Some(name) = self.name(dialect) else {
+            return false;
         };
-        self.name()
-            .rsplit_once(':')
+        let Some(wanted_group) = pattern.strip_suffix(":*") else {
+            return pattern == name;
+        };
+        name.rsplit_once(':')
             .is_some_and(|(group, _)| group == wanted_group)
+    }
+}
+
+impl Dialect {
+    /// Returns the dialect of a rule that names its webhook so.
+    pub fn of(webhook: &str) -> Self {
+        if webhook.starts_with("arn:minio:") {
+            Self::Minio
+        } else {
+            Self::Amazon
+        }
+    }
+
+    /// Returns whether `pattern` matches at least one kind of event.
+    pub fn supports(self, pattern: &str) -> bool {
+        let mut kinds = EventKind::ALL.iter();
+        kinds.any(|kind| kind.matches(pattern, self))
+    }
+
+    /// Returns the advice for a client that has asked for an unsupported event.
+    fn advice(self) -> &'static str {
+        match self {
+            Self::Amazon => {
+                "Use s3:ObjectCreated:*, s3:ObjectRemoved:*, s3:LifecycleExpiration:*, \
+                 s3:ObjectTagging:* or s3:ObjectAcl:Put."
+            }
+            Self::Minio => {
+                "With MinIO's form of an ARN, use s3:ObjectCreated:* or s3:ObjectRemoved:*. With \
+                 mc, add --event put,delete."
+            }
+        }
     }
 }
 
@@ -162,11 +300,31 @@ impl EventRule {
         }
     }
 
+    /// Returns the dialect that this rule's ARN chooses.
+    pub fn dialect(&self) -> Dialect {
+        Dialect::of(&self.webhook)
+    }
+
     /// Returns whether this rule applies to an event of that `kind` for the object `key`.
     pub fn covers(&self, kind: EventKind, key: &str) -> bool {
-        self.on.iter().any(|pattern| kind.matches(pattern))
-            && key.starts_with(self.prefix.as_deref().unwrap_or_default())
-            && key.ends_with(self.suffix.as_deref().unwrap_or_default())
+        let dialect = self.dialect();
+        if !self.on.iter().any(|pattern| kind.matches(pattern, dialect)) {
+            return false;
+        }
+        match dialect {
+            Dialect::Amazon => {
+                key.starts_with(self.prefix.as_deref().unwrap_or_default())
+                    && key.ends_with(self.suffix.as_deref().unwrap_or_default())
+            }
+            Dialect::Minio => WildMatch::new(&self.key_pattern()).matches(key),
+        }
+    }
+
+    /// Returns the pattern that MinIO makes of a prefix and a suffix. Both may have wildcards.
+    fn key_pattern(&self) -> String {
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let suffix = self.suffix.as_deref().unwrap_or_default();
+        format!("{prefix}*{suffix}")
     }
 
     /// Checks the event rules of a bucket. The error is a message for the client.
@@ -178,22 +336,33 @@ impl EventRule {
             ));
         }
         for rule in rules {
-            if !is_webhook_name(rule.webhook_name()) {
-                return Err(format!(
-                    "{:?} names no webhook. Use arn:minio:sqs::NAME:webhook or {}.",
-                    rule.webhook,
-                    arn_of("NAME")
-                ));
-            }
+            rule.check()?;
         }
-        for name in rules.iter().flat_map(|rule| &rule.on) {
-            if !EventKind::is_supported(name) {
-                return Err(format!(
-                    "The event {name:?} is not supported. Use s3:ObjectCreated:*, \
-                     s3:ObjectRemoved:*, s3:LifecycleExpiration:*, s3:ObjectTagging:* or \
-                     s3:ObjectAcl:Put. With mc, add --event put,delete."
-                ));
-            }
+        Ok(())
+    }
+
+    /// Checks the webhook, the events and the filter of this rule.
+    fn check(&self) -> Result<(), String> {
+        if !is_webhook_name(self.webhook_name()) {
+            return Err(format!(
+                "{:?} names no webhook. Use arn:minio:sqs::NAME:webhook or {}.",
+                self.webhook,
+                arn_of("NAME")
+            ));
+        }
+        let dialect = self.dialect();
+        if let Some(name) = self.on.iter().find(|name| !dialect.supports(name)) {
+            let advice = dialect.advice();
+            return Err(format!("The event {name:?} is not supported. {advice}"));
+        }
+        if dialect == Dialect::Minio
+            && let Some((_, tail)) = self.key_pattern().split_once('*')
+            && tail.len() > MAX_PATTERN_TAIL
+        {
+            return Err(format!(
+                "A filter can have {MAX_PATTERN_TAIL} bytes in its suffix and after a * in its \
+                 prefix."
+            ));
         }
         Ok(())
     }

@@ -110,6 +110,11 @@ impl EncryptedFields {
 }
 
 impl Details {
+    /// Returns the headers of the object.
+    pub(crate) fn into_headers(self) -> BTreeMap<String, String> {
+        self.headers
+    }
+
     /// Exchanges these fields with those of `object`.
     fn swap_with_object(&mut self, object: &mut Object) {
         // The pattern names every field, so that a new one cannot be forgotten.

@@ -113,7 +113,7 @@ pub struct Endpoint {
     pub url: String,
     /// The key of the signatures: `whsec_` and base64, as in Standard Webhooks.
     pub secret: Secret,
-    /// The bearer token of the requests.
+    /// The bearer token of the requests, or a scheme with its credentials.
     pub bearer: Option<Secret>,
 }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use crate::model::blocks::upload::Heir;
+use crate::model::bucket::events::Writer;
 use crate::model::condition::{Cause, Change, Condition};
+use crate::model::encryption::Confidential;
 use crate::model::error::{Rejection, StoreError};
 use crate::model::ids::{BlobId, ContentHash};
 use crate::model::layout::NoPlace;
@@ -36,6 +38,8 @@ pub struct Write {
     pub heir: Option<Box<Heir>>,
     /// What has caused the write; `None` for a client's ordinary request.
     pub cause: Option<Cause>,
+    /// The client's request, for the events of the write.
+    pub writer: Option<Box<Confidential<Writer>>>,
     /// The preconditions.
     pub condition: Condition,
     /// The client's name for an ordered write. All attempts with the same name, blob and bytes get
@@ -61,6 +65,7 @@ impl Write {
             is_staged: false,
             heir: None,
             cause: None,
+            writer: None,
             condition: Condition::default(),
             name: None,
             bucket: None,

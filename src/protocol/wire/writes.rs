@@ -12,12 +12,14 @@ use crate::log::ordered::{Accepted, MAX_BATCH};
 use crate::log::outcome::RequestId;
 use crate::log::rpc::validate_accepted;
 use crate::model::blocks::MAX_BLOCKS;
+use crate::model::bucket::events::Writer;
 use crate::model::condition::{Cause, Condition};
+use crate::model::encryption::Confidential;
 use crate::model::horizon::Horizon;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::layout::code::Piece;
 use crate::model::object::edit::Edit;
-use crate::model::record::{content_size, list_size, record_size};
+use crate::model::record::{content_size, json, list_size, record_size};
 use crate::model::stamp::Stamp;
 use crate::model::time::WallTime;
 use crate::model::version::{Content, Malformed};
@@ -64,6 +66,9 @@ pub struct WriteRequest {
     /// Where it comes from, unless that is an ordinary request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<Cause>,
+    /// The client's request, for the events of the write.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writer: Option<Box<Confidential<Writer>>>,
 }
 
 fn is_unconditional(condition: &Condition) -> bool {
@@ -87,7 +92,9 @@ impl WriteRequest {
             .map(|entry| record_size(&entry.versions))
             .sum();
         let edit = self.edit.as_deref().map_or(0, Edit::weight);
-        FIXED_BYTES + sources + content_size(&self.content) + self.condition.weight() + seen + edit
+        let writer = self.writer.as_ref().map_or(0, json::size);
+        let content = content_size(&self.content);
+        FIXED_BYTES + sources + content + self.condition.weight() + seen + edit + writer
     }
 
     /// Returns [`Self::weight`] without the lists that grow with the size of a file, such as its

@@ -657,6 +657,7 @@ fn new_request(
         seen: vec![],
         edit,
         cause: write.cause,
+        writer: write.writer,
     }))
 }
 

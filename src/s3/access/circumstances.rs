@@ -1,5 +1,7 @@
 //! Describes an S3 request for the conditions of policies.
 
+use std::net::IpAddr;
+
 use actix_web::HttpMessage as _;
 use gossip_cdn_protocol::model::grant::policy::Circumstances;
 use gossip_cdn_runtime::gossip::caller_of;
@@ -15,7 +17,6 @@ pub(crate) const FORWARDED_CLIENT: &str = "gossip-cdn-client";
 
 /// Returns what a policy can test of `request`.
 pub(super) fn of(request: &Request) -> Circumstances {
-    let client = forwarded_client(request).unwrap_or_else(|| own_client(request));
     let owned = |value: Option<&str>| value.map(str::to_owned);
     let referer = request.http.headers().get("referer");
     let own_acl = request.header(OWN_ACL).filter(|acl| !acl.is_empty());
@@ -26,8 +27,18 @@ pub(super) fn of(request: &Request) -> Circumstances {
         acl: owned(own_acl.or(request.header_or_query("x-amz-acl"))),
         encryption: owned(request.header_or_query("x-amz-server-side-encryption")),
         continues_upload: request.parameter("uploadId").is_some(),
-        ..client
+        ..client(request)
     }
+}
+
+/// Returns the address of the client, also if another node has forwarded its request.
+pub(crate) fn client_address(request: &Request) -> IpAddr {
+    client(request).address
+}
+
+/// Returns what is known about the connection of the client that has sent `request`.
+fn client(request: &Request) -> Circumstances {
+    forwarded_client(request).unwrap_or_else(|| own_client(request))
 }
 
 /// Returns the value of [`FORWARDED_CLIENT`] for a request that this node passes on.

@@ -10,7 +10,8 @@ use utoipa::ToSchema;
 pub struct WebhookRequest {
     /// Where the events are posted.
     pub url: String,
-    /// The bearer token of the requests. An empty text removes it.
+    /// The bearer token of the requests, or a scheme with its credentials. An empty text removes
+    /// it.
     #[schema(value_type = Option<String>)]
     pub token: Option<Secret>,
     /// The key of the signatures: `whsec_` and 24 to 64 bytes in base64. By default it is random.

@@ -6,7 +6,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::blocks::Extent;
+use gossip_cdn_protocol::model::bucket::events::Writer;
 use gossip_cdn_protocol::model::condition::{Cause, Change, Condition, Precondition};
+use gossip_cdn_protocol::model::encryption::Confidential;
 use gossip_cdn_protocol::node::Acceptance;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::wire::Ack;
@@ -45,6 +47,8 @@ pub struct WriteOptions {
     pub awaits_visibility: bool,
     /// Where the write comes from, unless that is an ordinary request.
     pub cause: Option<Cause>,
+    /// The client's request, for the events of the write. See [`crate::Service::writer_of`].
+    pub writer: Option<Box<Confidential<Writer>>>,
 }
 
 impl WriteOptions {
@@ -58,6 +62,7 @@ impl WriteOptions {
             condition: self.condition.clone(),
             name: self.name.clone(),
             cause: self.cause,
+            writer: self.writer.clone(),
             copies: copies.wanted,
             timeout: copies.timeout,
             ..Write::new(blob, change)

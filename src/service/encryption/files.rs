@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use gossip_cdn_protocol::model::blocks::Extent;
 use gossip_cdn_protocol::model::blocks::upload::Upload;
-use gossip_cdn_protocol::model::bucket::events::BucketEvent;
+use gossip_cdn_protocol::model::bucket::events::{BucketEvent, EventHeaders};
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
+use gossip_cdn_protocol::model::encryption::Confidential;
 use gossip_cdn_protocol::model::encryption::{KeyError, Keyring, PayloadEncryption};
 use gossip_cdn_protocol::{BlobId, Content, ContentHash, Payload, Record};
 use gossip_cdn_store::ListedObject;
@@ -113,8 +114,8 @@ impl Encryption {
         Ok(())
     }
 
-    /// Returns `event` with the real entity tag of its object, if this node has the key. An event
-    /// must not hold up its queue for good.
+    /// Returns `event` with its writer, and the real entity tag and the headers of its object, as
+    /// far as this node has the keys. An event must not hold up its queue for good.
     pub(crate) fn decrypt_event(&self, event: &BucketEvent) -> BucketEvent {
         let mut event = event.clone();
         let blob = BlobId::of_key(self.0.owner, &event.bucket, &event.key);
@@ -124,6 +125,17 @@ impl Encryption {
             && let Ok(summary) = keyring.decrypt(blob, encrypted)
         {
             *entity_tag = summary.entity_tag();
+        }
+        if let Some(EventHeaders::Encrypted(encrypted)) = &event.headers
+            && let Ok(keyring) = self.keyring()
+            && let Ok(details) = keyring.decrypt(blob, encrypted)
+        {
+            event.headers = Some(EventHeaders::of_details(details));
+        }
+        if let Some(stored) = &event.writer
+            && let Ok(writer) = self.open_writer(stored)
+        {
+            event.writer = Some(Confidential::Plain(writer));
         }
         event
     }

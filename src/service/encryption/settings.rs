@@ -1,6 +1,7 @@
-//! Keeps the secrets of sites, webhooks and setups from the guests, who have all records.
+//! Keeps the secrets of sites, webhooks, events and setups from the guests, who have all records.
 
 use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::model::bucket::events::Writer;
 use gossip_cdn_protocol::model::bucket::site::{SiteSettings, StoredSite};
 use gossip_cdn_protocol::model::encryption::{Confidential, DataKey, SecretField};
 use gossip_cdn_protocol::model::owner::system::{Endpoint, OwnerSettings, Webhook};
@@ -31,6 +32,16 @@ impl Encryption {
     /// Returns the address and the credentials of `webhook`.
     pub fn open_endpoint(&self, webhook: &Webhook) -> Result<Endpoint, Error> {
         self.reveal(OwnerSettings::blob(self.0.owner), &webhook.endpoint)
+    }
+
+    /// Returns the form in which an event stores its writer.
+    pub(crate) fn store_writer(&self, writer: &Writer) -> Result<Confidential<Writer>, Error> {
+        self.conceal(OwnerSettings::blob(self.0.owner), writer)
+    }
+
+    /// Returns the writer that an event stores.
+    pub(super) fn open_writer(&self, writer: &Confidential<Writer>) -> Result<Writer, Error> {
+        self.reveal(OwnerSettings::blob(self.0.owner), writer)
     }
 
     /// Returns the forms in which the owner's settings may have the `fingerprint` of a setup. The

@@ -214,7 +214,7 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::WallTime;
-    use gossip_cdn_protocol::model::bucket::events::{BucketEvent, EventKind};
+    use gossip_cdn_protocol::model::bucket::events::{BucketEvent, Dialect, EventKind};
 
     use super::*;
 
@@ -224,12 +224,16 @@ mod tests {
             kind: EventKind::Put,
             time: WallTime(0),
             rule: String::new(),
-            is_minio_style: false,
+            dialect: Dialect::Amazon,
             bucket: "photos".to_owned(),
             key: (*key).to_owned(),
             version: None,
             content: None,
             encrypted: None,
+            headers: None,
+            retention: None,
+            legal_hold: None,
+            writer: None,
         };
         EventBatch {
             webhook: "hook".to_owned(),

@@ -1,16 +1,24 @@
 //! The request that delivers one event: S3's JSON, signed as Standard Webhooks 1.0.0 specifies.
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_protocol::model::bucket::events::BucketEvent;
+use gossip_cdn_protocol::model::bucket::events::{BucketEvent, Dialect, EventHeaders, Writer};
+use gossip_cdn_protocol::model::encryption::Confidential;
 use gossip_cdn_protocol::model::grant::Secret;
+use gossip_cdn_protocol::model::object::USER_HEADERS;
 use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::owner::system::{Endpoint, EventBatch};
 use gossip_cdn_schema::time::rfc3339;
 use hmac::{Hmac, KeyInit as _, Mac as _};
+use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sha2::Sha256;
+
+/// What Amazon S3 gives as the address of a write that it has made by itself.
+const NO_ADDRESS: &str = "s3.amazonaws.com";
 
 /// A `POST` to a webhook.
 pub struct WebhookMessage {
@@ -31,8 +39,8 @@ impl WebhookMessage {
         (batch, index): (&EventBatch, usize),
         now: WallTime,
     ) -> Self {
-        let body = event_json(owner, event, &batch.sequencer(index)).to_string();
         let id = format!("{}-{index}", batch.id.simple());
+        let body = event_json(owner, event, &id, &batch.sequencer(index)).to_string();
         let seconds = now.0 / 1000;
         let signature = sign(&endpoint.secret, &format!("{id}.{seconds}.{body}"));
 
@@ -42,15 +50,32 @@ impl WebhookMessage {
             ("webhook-id", id),
             ("webhook-timestamp", seconds.to_string()),
         ];
+        let (url, user) = super::split_user(&endpoint.url);
         if let Some(token) = &endpoint.bearer {
-            headers.push(("authorization", format!("Bearer {}", token.reveal())));
+            headers.push(("authorization", authorization_of_token(token.reveal())));
+        } else if let Some(user) = user {
+            headers.push(("authorization", authorization_of_user(user)));
         }
-        Self {
-            url: endpoint.url.clone(),
-            headers,
-            body,
-        }
+        Self { url, headers, body }
     }
+}
+
+/// Returns the header `Authorization` for a token. One that names its scheme is sent as it is.
+fn authorization_of_token(token: &str) -> String {
+    if token.contains(' ') {
+        token.to_owned()
+    } else {
+        format!("Bearer {token}")
+    }
+}
+
+/// Returns the header `Authorization` for the `USER:PASSWORD` of a URL (RFC 7617).
+fn authorization_of_user(user: &str) -> String {
+    let mut credentials: Vec<u8> = percent_decode_str(user).collect();
+    if !user.contains(':') {
+        credentials.push(b':');
+    }
+    format!("Basic {}", STANDARD.encode(credentials))
 }
 
 /// Returns the value of the header `webhook-signature` for `text`: its HMAC-SHA256 in base64.
@@ -61,46 +86,89 @@ fn sign(secret: &Secret, text: &str) -> String {
     format!("v1,{}", STANDARD.encode(mac.finalize().into_bytes()))
 }
 
-/// Describes an event in the JSON format of S3's notifications. `EventName` and `Key` are MinIO's
-/// additions to that format.
-fn event_json(owner: OwnerId, event: &BucketEvent, sequencer: &str) -> Value {
-    let BucketEvent {
-        kind, bucket, key, ..
-    } = event;
-    let (source, event_name) = if event.is_minio_style {
-        ("minio:s3", kind.name())
-    } else {
-        ("aws:s3", kind.name().trim_start_matches("s3:"))
+/// Describes the decrypted event with that `id` in the JSON format of S3's notifications.
+/// `EventName`, `Key` and `source` are MinIO's additions to that format.
+fn event_json(owner: OwnerId, event: &BucketEvent, id: &str, sequencer: &str) -> Value {
+    let BucketEvent { bucket, key, .. } = event;
+    let full_name = event.kind.name(event.dialect).unwrap_or_default();
+    let (source, event_name) = match event.dialect {
+        Dialect::Minio => ("minio:s3", full_name),
+        Dialect::Amazon => ("aws:s3", full_name.trim_start_matches("s3:")),
     };
-    let identity = json!({ "principalId": format!("{:012}", owner.0) });
+    let writer = match &event.writer {
+        Some(Confidential::Plain(writer)) => Some(writer),
+        Some(Confidential::Encrypted(_)) | None => None,
+    };
+    let principal = principal_of(event.dialect, writer);
+
     let record = json!({
         "eventVersion": "2.1",
         "eventSource": source,
         "awsRegion": "gossip",
         "eventTime": rfc3339(event.time),
         "eventName": event_name,
-        "userIdentity": identity,
-        "requestParameters": {},
-        "responseElements": {},
+        "userIdentity": { "principalId": principal },
+        "requestParameters": request_parameters(event.dialect, writer),
+        "responseElements": {
+            "x-amz-request-id": writer.map_or(id, |writer| &writer.request),
+            "x-amz-id-2": id,
+        },
         "s3": {
             "s3SchemaVersion": "1.0",
             "configurationId": event.rule,
             "bucket": {
                 "name": bucket,
-                "ownerIdentity": identity,
+                "ownerIdentity": { "principalId": format!("{:012}", owner.0) },
                 "arn": format!("arn:aws:s3:::{bucket}"),
             },
             "object": object_json(event, sequencer),
         },
+        "source": {
+            "host": address_of(writer),
+            "port": "",
+            "userAgent": writer.map_or("", |writer| &writer.agent),
+        },
     });
-    json!({ "EventName": kind.name(), "Key": format!("{bucket}/{key}"), "Records": [record] })
+    json!({ "EventName": full_name, "Key": format!("{bucket}/{key}"), "Records": [record] })
 }
 
-/// Describes the object of an event. `contentType` is MinIO's addition to S3's format.
+/// Returns the id of the writer's key, or what stands for it in `dialect` if there is none.
+fn principal_of(dialect: Dialect, writer: Option<&Writer>) -> &str {
+    match (writer.map(|writer| writer.key.as_deref()), dialect) {
+        (Some(Some(key)), _) => key,
+        (_, Dialect::Minio) => "",
+        (Some(None), Dialect::Amazon) => "Anonymous",
+        (None, Dialect::Amazon) => NO_ADDRESS,
+    }
+}
+
+/// Returns the writer's address, or an empty text if there is no writer.
+fn address_of(writer: Option<&Writer>) -> String {
+    writer.map_or_else(String::new, |writer| writer.address.to_string())
+}
+
+/// Returns the field `requestParameters` of an event.
+fn request_parameters(dialect: Dialect, writer: Option<&Writer>) -> Value {
+    match dialect {
+        Dialect::Minio => json!({
+            "principalId": principal_of(dialect, writer),
+            "region": "",
+            "sourceIPAddress": address_of(writer),
+        }),
+        // Amazon's parser for TypeScript refuses an event with an IPv6 address here.
+        Dialect::Amazon if writer.is_some_and(|writer| writer.address.is_ipv4()) => {
+            json!({ "sourceIPAddress": address_of(writer) })
+        }
+        Dialect::Amazon => json!({ "sourceIPAddress": NO_ADDRESS }),
+    }
+}
+
+/// Describes the object of an event. `contentType` and `userMetadata` are MinIO's additions to S3's
+/// format.
 fn object_json(event: &BucketEvent, sequencer: &str) -> Value {
     let mut encoded_key: String = form_urlencoded::byte_serialize(event.key.as_bytes()).collect();
     // MinIO encodes the slashes in a key, and AWS does not.
-    if !event.is_minio_style {
+    if event.dialect == Dialect::Amazon {
         encoded_key = encoded_key.replace("%2F", "/");
     }
 
@@ -109,9 +177,51 @@ fn object_json(event: &BucketEvent, sequencer: &str) -> Value {
         object["size"] = json!(size);
         object["eTag"] = json!(etag);
         object["contentType"] = json!(media_type);
+        if let Some(EventHeaders::Plain(headers)) = &event.headers {
+            object["userMetadata"] = user_metadata(event, headers, media_type);
+        }
     }
     if let Some(version) = &event.version {
         object["versionId"] = json!(version);
     }
     object
+}
+
+/// Returns the headers and the locks of an event's object in MinIO's spelling, as in
+/// `X-Amz-Meta-Owner` and `content-type`.
+fn user_metadata(
+    event: &BucketEvent,
+    headers: &BTreeMap<String, String>,
+    media_type: &str,
+) -> Value {
+    let mut metadata = json!({ "content-type": media_type });
+    for (name, value) in headers {
+        let spelling = if name.starts_with(USER_HEADERS) {
+            capitalized(name)
+        } else {
+            name.clone()
+        };
+        metadata[spelling] = json!(value);
+    }
+    if let Some(retention) = event.retention {
+        metadata["x-amz-object-lock-mode"] = json!(retention.mode.name());
+        metadata["x-amz-object-lock-retain-until-date"] = json!(rfc3339(retention.until));
+    }
+    if let Some(is_on) = event.legal_hold {
+        metadata["x-amz-object-lock-legal-hold"] = json!(if is_on { "ON" } else { "OFF" });
+    }
+    metadata
+}
+
+/// Returns the name of a header with a capital at its beginning and after each hyphen.
+fn capitalized(name: &str) -> String {
+    let mut spelling = String::new();
+    for character in name.chars() {
+        if spelling.is_empty() || spelling.ends_with('-') {
+            spelling.push(character.to_ascii_uppercase());
+        } else {
+            spelling.push(character);
+        }
+    }
+    spelling
 }

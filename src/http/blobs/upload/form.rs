@@ -37,7 +37,7 @@ pub(super) async fn store(upload: &Upload) -> Result<HttpResponse, Error> {
     refuse_partial(headers)?;
     refuse_coding(headers)?;
     let expires = query.expires(service.now())?;
-    let options = write_options(headers, copies)?;
+    let options = write_options(service, request, copies)?;
     service.blobs.check_condition(None, &options).await?;
     let expected_digests = digests::expected(headers).map_err(bad_digest)?;
     let template = Blob {

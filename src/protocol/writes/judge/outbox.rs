@@ -12,7 +12,9 @@ use uuid::Uuid;
 use super::{Judge, Place, action_of};
 use crate::log::outcome::{Outcome, RequestId, Verdict};
 use crate::model::bucket::BucketConfig;
-use crate::model::bucket::events::{BucketEvent, EventKind, MAX_EVENT_RULES};
+use crate::model::bucket::events::{
+    BucketEvent, Dialect, EventHeaders, EventKind, MAX_EVENT_RULES, Writer,
+};
 use crate::model::condition::Cause;
 use crate::model::ids::BlobId;
 use crate::model::object::edit::{Annotation, EditKind};
@@ -78,16 +80,21 @@ impl EventOutbox {
         }
 
         for (webhook, rule) in rules {
+            // A guest's node may have sent anything, and a batch must fit into a record.
+            let writer = request.writer.as_deref();
+            let writer = writer.filter(|writer| json::size(writer) <= Writer::MAX_BYTES);
+            let dialect = rule.dialect();
             let (version_id, payload) = subject_of(request, new_versions);
             let content = payload.map(|payload| {
                 let media_type = payload.media_type.clone();
                 (payload.size, payload.entity_tag(), media_type)
             });
+            let object = payload.and_then(Payload::object);
             let event = BucketEvent {
                 kind,
                 time,
                 rule: rule.id.clone(),
-                is_minio_style: rule.webhook.starts_with("arn:minio:"),
+                dialect,
                 bucket: place.bucket.to_owned(),
                 key: place.key.to_owned(),
                 version: version_id.filter(|_| config.versioning.is_some()),
@@ -96,6 +103,12 @@ impl EventOutbox {
                     let fields = payload.encrypted_fields()?;
                     Some(fields.summary.clone())
                 }),
+                headers: payload
+                    .filter(|_| dialect == Dialect::Minio)
+                    .and_then(EventHeaders::of),
+                retention: object.and_then(|object| object.retention),
+                legal_hold: object.and_then(|object| object.legal_hold),
+                writer: writer.cloned(),
             };
             self.push(place.owner, webhook, event);
         }
@@ -199,18 +212,13 @@ fn kind_of(request: &WriteRequest, config: &BucketConfig) -> Option<EventKind> {
         EditKind::Mark | EditKind::ImportMarker(_) => Some(marker_added),
         EditKind::Destroy(_) => Some(deleted),
         EditKind::Revert(_) => Some(EventKind::Copy),
-        EditKind::Annotate {
-            annotation: Annotation::Tags(tags),
-            ..
-        } if tags.0.is_empty() => Some(EventKind::TagsDeleted),
-        EditKind::Annotate {
-            annotation: Annotation::Tags(_),
-            ..
-        } => Some(EventKind::TagsPut),
-        EditKind::Annotate {
-            annotation: Annotation::Acl(_),
-            ..
-        } => Some(EventKind::Acl),
-        EditKind::Annotate { .. } | EditKind::Resolve(_) => None,
+        EditKind::Annotate { annotation, .. } => Some(match annotation {
+            Annotation::Tags(tags) if tags.0.is_empty() => EventKind::TagsDeleted,
+            Annotation::Tags(_) => EventKind::TagsPut,
+            Annotation::Acl(_) => EventKind::Acl,
+            Annotation::Retention(_) => EventKind::Retention,
+            Annotation::LegalHold(_) => EventKind::LegalHold,
+        }),
+        EditKind::Resolve(_) => None,
     }
 }

@@ -95,6 +95,7 @@ fn completion(seen: Version) -> WriteRequest {
         }],
         edit: None,
         cause: None,
+        writer: None,
     }
 }
 

@@ -615,6 +615,7 @@ fn submission(
     }];
     let request = WriteRequest {
         cause: None,
+        writer: None,
         edit: None,
         sources: vec![],
         id,
