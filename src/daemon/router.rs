@@ -2,6 +2,8 @@
 
 mod audit;
 
+use std::pin::pin;
+
 use actix_web::body::BoxBody;
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::{Method, StatusCode, Version};
@@ -18,7 +20,7 @@ use gossip_cdn_schema::site::traffic::Subject;
 use gossip_cdn_server::guard::{self, Guards};
 use gossip_cdn_server::pool::Client;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::{client_of, key_of, note};
+use gossip_cdn_server::request::{client_of, key_of, note, unless_abandoned};
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::sites::SiteName;
@@ -236,7 +238,10 @@ async fn serve_visitor(
     let is_preflight = request.method() == Method::OPTIONS && redirect.is_none();
     let mut response = match redirect {
         Some(redirect) => redirect,
-        None => http::serve_visitor(&request, body, name, sites, worker).await,
+        None => {
+            let response = pin!(http::serve_visitor(&request, body, name, sites, worker));
+            unless_abandoned(&request, response).await
+        }
     };
 
     // Apply the bucket's CORS rules, unless the request was for an origin server, which has its

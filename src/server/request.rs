@@ -10,6 +10,7 @@
 //!    an HTML page. Other requests get JSON. No error response is cacheable, unless it is
 //!    [`Proxied`].
 
+mod abandonment;
 pub mod authorization;
 mod log;
 pub mod metrics;
@@ -32,6 +33,7 @@ use gossip_cdn_schema::site::traffic::Subject;
 use tokio::time::Instant;
 use tracing::{Instrument, Span};
 
+pub use self::abandonment::unless_abandoned;
 use self::log::Outcome;
 pub(crate) use self::log::RateLimit;
 pub use self::log::{AUDIT, Action, loggable_path};
@@ -244,11 +246,7 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
         details.cache = CacheResult::of_file(response.headers());
     }
 
-    span.in_scope(|| log::write(response.request(), &details, &outcome));
-    if let Some(recorder) = response.request().app_data::<Recorder>() {
-        recorder.record(details.kind, outcome.status, outcome.micros);
-    }
-    let tapped = prepare_report(response.request(), &mut details, outcome);
+    let tapped = span.in_scope(|| report(response.request(), &mut details, outcome));
 
     finish_headers(&mut response, details.id);
     Ok(response.map_body(|_, body| ResponseBody {
@@ -277,6 +275,15 @@ fn attach_details(request: &ServiceRequest, id: Option<String>) {
         ..Details::default()
     });
     identify(request.request(), Client::at(address), None);
+}
+
+/// Logs a request, counts it in the metrics, and returns its entry in the traffic statistics.
+fn report(request: &HttpRequest, details: &mut Details, outcome: Outcome) -> Option<Tapped> {
+    log::write(request, details, &outcome);
+    if let Some(recorder) = request.app_data::<Recorder>() {
+        recorder.record(details.kind, outcome.status, outcome.micros);
+    }
+    prepare_report(request, details, outcome)
 }
 
 /// Prepares the request's entry in the traffic statistics, which is submitted when the response has

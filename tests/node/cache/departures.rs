@@ -6,6 +6,7 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, PATIENCE, eventually, noise};
+use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_world::net::TcpStream;
 
 use super::origin::{FRESH, MIB, NAME, Origin, Step, Wire, get_with};
@@ -153,4 +154,32 @@ fn bytes_after_a_request_do_not_hide_that_its_client_has_left() {
     eventually("the requests have arrived", || origin.count() == 2);
     drop(clients);
     closed.wait_for(2);
+}
+
+#[test]
+fn a_visitor_who_leaves_before_the_origin_answers_is_logged_with_499() {
+    let _world = virtual_time();
+    let origin = Origin::start(|seen, wire| match seen.path.as_str() {
+        "/slow" => ping_until_closed(wire, ""),
+        _ => wire.respond(200, FRESH, "hello"),
+    });
+    let node = origin.node();
+    // A tail has the lines of the access log, from the time of its first request on.
+    let start = node.read("/-/tail/www").json()["next"].take();
+    let after = escaped(start.as_str().unwrap());
+    let lines = || node.read(&format!("/-/tail/www?after={after}")).json()["requests"].take();
+
+    get_with(&node, "/fast", &[]);
+    let client = request(&node, "/slow", "");
+    eventually("both requests have arrived", || origin.count() == 2);
+    drop(client);
+    eventually("both have a line", || lines()[1].is_object());
+    let lines = lines();
+    let outcomes: Vec<_> = (lines.as_array().unwrap().iter())
+        .map(|line| (line["path"].as_str(), line["status"].as_u64()))
+        .collect();
+    assert_eq!(
+        outcomes,
+        [(Some("/fast"), Some(200)), (Some("/slow"), Some(499))]
+    );
 }
