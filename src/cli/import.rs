@@ -5,14 +5,18 @@
 //!    can be stopped at any time, and resumed anywhere.
 //! 2. Standard output has one line for each *loss*: something at the source that the import cannot
 //!    keep. The exit code is 0 only if there is no loss.
+//! 3. A dry run is the same code with a target that stores nothing, so it lists the same losses
+//!    (proposal 0091).
 //!
 //! | module | contents |
 //! |---|---|
 //! | `source`, `target` | the two servers |
 //! | `listing`, `steps`, `pass` | finding the differences, and removing them |
 //! | `copy`, `settings` | one version; the settings of a bucket |
+//! | `bucket_policy` | the meaning of a bucket's policy |
 //! | `users`, `policies` | MinIO's users as keys |
 
+mod bucket_policy;
 mod copy;
 mod listing;
 mod pass;
@@ -43,7 +47,7 @@ use tokio::time::Instant;
 
 use self::copy::Copier;
 use self::pass::{Counts, Findings, Mode, Pass};
-use self::settings::Merge;
+use self::settings::{Merge, Merged};
 use self::source::{Source, SourceBucket};
 use self::target::TargetBucket;
 use super::client::Client;
@@ -54,6 +58,9 @@ use super::{Connection, Outcome};
 
 /// The pause between two passes of `--follow`.
 const PAUSE: Duration = Duration::from_secs(2);
+/// The warning for a source that is MinIO. No request shows whether it has such objects.
+const HIDDEN_KEYS: &str = "MinIO does not list an object such as a/b while the object a or a \
+    version of it exists, so no import can find it. If your keys can be like that, rename a first";
 
 /// Arguments of `import`.
 #[derive(Debug, Args)]
@@ -68,7 +75,7 @@ pub struct ImportArgs {
     /// be repeated
     #[arg(long, value_name = "NAME")]
     merge: Vec<String>,
-    /// Also copy bucket policies that let everybody upload or delete
+    /// Also keep the uploads and deletes that bucket policies allow everybody
     #[arg(long)]
     public_writes: bool,
     /// Also import the users and service accounts in this file from `mc admin cluster iam export`,
@@ -170,7 +177,9 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
     users::issue_keys(&import, accounts, &native_buckets, arguments.dry_run).await?;
 
     if arguments.dry_run {
-        let counts = import.pass(Mode::DryRun, &mut Buckets::new()).await?;
+        let mut buckets = Buckets::new();
+        let counts = import.pass(Mode::DryRun, &mut buckets).await?;
+        import.report_incomplete_copies(&buckets);
         screen.note(&format!(
             "would copy {} of {} versions ({}), and change {}",
             counts.copied,
@@ -223,7 +232,9 @@ async fn abandon_all(
     }
 
     for (name, state) in states {
-        TargetBucket::new(client, &name).end_import(state).await?;
+        TargetBucket::new(client, &name, false)
+            .end_import(state)
+            .await?;
         screen.note(&format!("the import into {} has ended", printable(&name)));
     }
     Ok(Tally::default())
@@ -329,16 +340,14 @@ impl Import<'_> {
     /// Reports what the copies lack, and ends the import of each finished bucket. Fails if any
     /// bucket is unfinished.
     async fn finish(&self, buckets: Buckets) -> Result<(), CommandError> {
+        self.report_incomplete_copies(&buckets);
         let mut states = fetch_imports(&self.client).await?.imports;
         let mut unfinished = Vec::new();
         for (name, findings) in buckets {
-            for loss in findings.losses.take() {
-                self.report_loss(&name, loss);
-            }
             if findings.is_unfinished.get() {
                 unfinished.push(name);
             } else if let Some(state) = states.remove(&name) {
-                let target = TargetBucket::new(&self.client, &name);
+                let target = TargetBucket::new(&self.client, &name, false);
                 target.end_import(state).await?;
             }
         }
@@ -353,6 +362,15 @@ impl Import<'_> {
              Run the command again when nobody writes to the old server, or end it with --abandon",
             unfinished.join(", ")
         ))))
+    }
+
+    /// Reports what some of the copies in each bucket lack.
+    fn report_incomplete_copies(&self, buckets: &Buckets) {
+        for (name, findings) in buckets {
+            for loss in findings.losses.take() {
+                self.report_loss(name, loss);
+            }
+        }
     }
 
     /// Returns the buckets to import: those that the user has chosen, or else all at the source.
@@ -411,9 +429,19 @@ impl Import<'_> {
         // Fail if the name is not a valid bucket name here.
         check_place(name, "").map_err(S3Error::other)?;
         let source = self.source.bucket(name).await?;
-        let target = TargetBucket::new(&self.client, name);
+        if source.is_minio {
+            self.warn_once("warning", HIDDEN_KEYS);
+        }
+        let target = TargetBucket::new(&self.client, name, mode == Mode::DryRun);
         if mode != Mode::Compare {
-            Box::pin(self.merge_settings(mode, &source, &target, findings)).await?;
+            let merged = Box::pin(self.merge_settings(&source, &target, false)).await?;
+            if merged.awaits_comparison && mode != Mode::Follow {
+                // A setting could publish outdated copies. The merge after the comparison reports
+                // what still cannot be kept.
+                findings.awaits_comparison.set(true);
+            } else {
+                self.on_losses(mode, name, &merged.losses);
+            }
         }
 
         let copier = Copier {
@@ -434,57 +462,42 @@ impl Import<'_> {
         result?;
 
         // A setting that could publish outdated copies had to wait for this comparison.
-        if mode == Mode::Compare && findings.awaits_comparison.get() {
-            Box::pin(self.merge_settings(mode, &source, &target, findings)).await?;
+        if matches!(mode, Mode::Compare | Mode::DryRun) && findings.awaits_comparison.get() {
+            let is_current = findings.are_copies_current();
+            let merged = Box::pin(self.merge_settings(&source, &target, is_current)).await?;
+            self.on_losses(mode, name, &merged.losses);
         }
         Ok(())
     }
 
-    /// Begins the import into `target` if necessary, copies the settings of `source` to it, and
-    /// reports the settings that cannot be kept.
+    /// Begins the import into `target` if necessary, and copies the settings of `source` to it.
+    /// `are_copies_current` is true if a comparison has just found no difference.
     async fn merge_settings(
         &self,
-        mode: Mode,
         source: &SourceBucket<'_>,
         target: &TargetBucket<'_>,
-        findings: &Findings,
-    ) -> Result<(), S3Error> {
+        are_copies_current: bool,
+    ) -> Result<Merged, S3Error> {
         let name = source.name;
-        let is_dry_run = mode == Mode::DryRun;
 
         // Repeat the checks: the earlier buckets may have taken hours, in which somebody may have
-        // created this bucket.
+        // created this bucket. A dry run has reported any conflict, and goes on.
         let network = fetch_imports(&self.client).await?;
         let old_state = network.imports.get(name).cloned();
         self.check_consent(source, old_state.as_ref()).await?;
-        let state = if is_dry_run {
-            old_state.unwrap_or_default()
-        } else {
+        if !target.is_dry_run {
             self.check_existing(name, &network).await?;
-            self.begin(target, old_state).await?
-        };
+        }
 
         let merge = Merge {
             import: self,
             source,
             target,
             existing: network.buckets.get(name).copied(),
-            state,
-            is_dry_run,
-            are_copies_current: mode == Mode::Compare && findings.are_copies_current(),
+            state: self.begin(target, old_state).await?,
+            are_copies_current,
         };
-        let merged = Box::pin(merge.run()).await?;
-
-        if mode == Mode::Last && merged.awaits_comparison {
-            // A setting could publish outdated copies, so it must wait until the comparing pass has
-            // checked them. That pass merges again, and reports what still cannot be kept.
-            findings.awaits_comparison.set(true);
-            return Ok(());
-        }
-        for loss in merged.losses {
-            self.on_loss(mode, name, &loss);
-        }
-        Ok(())
+        Box::pin(merge.run()).await
     }
 
     /// Fails if an import would begin in a bucket that is already in use in this network, unless
@@ -504,7 +517,7 @@ impl Import<'_> {
             return Ok(());
         }
 
-        let target = TargetBucket::new(&self.client, name);
+        let target = TargetBucket::new(&self.client, name, true);
         match Box::pin(settings::find_conflicts(&target, *existing, state)).await? {
             None => Ok(()),
             Some(why) => Err(CommandError::Usage(printable(&format!(
@@ -574,6 +587,13 @@ impl Import<'_> {
             self.warn_once(&format!("not kept so far: {subject}"), loss)
         } else {
             self.report_loss(subject, loss)
+        }
+    }
+
+    /// Reports each of `losses` as [`Self::on_loss`] does.
+    fn on_losses(&self, mode: Mode, subject: &str, losses: &[String]) {
+        for loss in losses {
+            self.on_loss(mode, subject, loss);
         }
     }
 

@@ -312,7 +312,7 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
         }
     }
     cookies::set_cookie(request, response);
-    review::finish(request, response);
+    review::note_consequences(request);
 
     if status == StatusCode::PRECONDITION_FAILED {
         if may_read_target(request) {

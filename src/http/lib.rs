@@ -131,6 +131,16 @@ impl State {
 /// The header of a response that no cache may store.
 const NO_STORE: (&str, &str) = ("Cache-Control", "no-store");
 
+/// The query of a change that has no other parameter.
+#[derive(Debug, serde::Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DryRunQuery {
+    /// Whether to check the change, and store nothing.
+    #[serde(default)]
+    dry_run: bool,
+}
+
 /// Returns a 200 response with a JSON body that no cache may store.
 fn uncached_json(body: impl Serialize) -> HttpResponse {
     HttpResponse::Ok().insert_header(NO_STORE).json(body)

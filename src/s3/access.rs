@@ -36,7 +36,7 @@ use std::rc::Rc;
 
 use gossip_cdn_protocol::model::grant::policy::{Action, Circumstances};
 use gossip_cdn_protocol::model::grant::scope::Right;
-use gossip_cdn_schema::buckets::import::{IMPORT_HEADER, ImportHeader};
+use gossip_cdn_schema::buckets::import::{DRY_RUN_HEADER, IMPORT_HEADER, ImportHeader};
 use gossip_cdn_server::request::{self, note};
 use gossip_cdn_service::auth::{Exposure, KnownKey, Principal, Resource};
 use gossip_cdn_service::multipart::parse_id;
@@ -168,6 +168,13 @@ impl AccessCheck {
         conditions::check(request, operation)?;
         parameters::check(request, parameters::table::of(operation))?;
         if let Some(bucket) = bucket
+            && let Some(value) = request.headers().get(DRY_RUN_HEADER)
+            && !value.is_empty()
+        {
+            let header = value.to_str().unwrap_or_default();
+            call.dry_run = Some(Box::pin(call.admit_dry_run(header, bucket)).await?.into());
+        }
+        if let Some(bucket) = bucket
             && let Some(header) = request.header(IMPORT_HEADER)
             && !header.is_empty()
         {
@@ -176,7 +183,7 @@ impl AccessCheck {
         // Create the buckets that the node's settings name. An operation on an object leaves this
         // to `Call::bucket`, so that a read that finds its object need not read the bucket's
         // settings.
-        if key.is_none() {
+        if key.is_none() && call.dry_run.is_none() {
             call.create_implicit_buckets(bucket).await?;
         }
         if xml::is_body_of(operation) {
@@ -275,7 +282,7 @@ impl Call {
         let import = serde_json::from_str(header).map_err(|error| {
             api_error!(InvalidArgument, "{IMPORT_HEADER} is not valid: {error}.")
         })?;
-        if !self.bucket(bucket).await?.config.is_importing() {
+        if self.dry_run.is_none() && !self.bucket(bucket).await?.config.is_importing() {
             return Err(api_error!(
                 InvalidBucketState,
                 "No import into this bucket is running."

@@ -2,6 +2,7 @@
 
 pub(crate) mod acl;
 pub(crate) mod cors;
+mod dry_run;
 pub(crate) mod encryption;
 pub(crate) mod events;
 pub(crate) mod lifecycle;
@@ -38,8 +39,11 @@ pub(super) fn owner_id(service: &Service) -> String {
 
 impl Call {
     /// Returns the bucket of that name. Creates it if it is missing and the node's settings name
-    /// it.
+    /// it. A dry run gets the bucket that it assumes.
     pub(super) async fn bucket(&self, name: &str) -> Result<Bucket, ApiError> {
+        if let Some(assumed) = &self.dry_run {
+            return Ok(Bucket::clone(assumed));
+        }
         let buckets = &self.service.buckets;
         let result = buckets.find(&self.freshness, name).await;
 
@@ -91,7 +95,15 @@ impl Call {
         note(&self.request.http, |details| {
             details.action = Some(request::Action::Admin);
             details.object = Some(bucket.to_owned());
+        });
+        self.note_consequences(review);
+    }
+
+    /// Notes the consequences that `review` has accepted, for the audit trail and the response.
+    fn note_consequences(&self, review: &Review) {
+        note(&self.request.http, |details| {
             details.consequences = review.accepted();
+            details.shown = self.service.consequences_for_author(review);
         });
     }
 
@@ -103,11 +115,15 @@ impl Call {
         summary: String,
         change: impl Fn(&mut BucketConfig),
     ) -> OperationResult<T> {
-        self.audit(summary);
         let infallible_change = |config: &mut BucketConfig| {
             change(config);
             Ok(())
         };
+        if let Some(assumed) = &self.dry_run {
+            self.audit(format!("dry run: {summary}"));
+            return self.check_configure(assumed, infallible_change);
+        }
+        self.audit(summary);
         let review = Review::unasked(&self.principal);
         let buckets = &self.service.buckets;
         let result = buckets.configure(&review, bucket, infallible_change).await;

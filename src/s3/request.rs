@@ -16,6 +16,7 @@ use gossip_cdn_server::request::sender_of;
 use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::auth::Principal;
 use gossip_cdn_service::barriers::Freshness;
+use gossip_cdn_service::buckets::Bucket;
 use gossip_cdn_service::read::prefetch::Prefetch;
 use gossip_cdn_service::{Error, Service};
 use s3s::TrailingHeaders;
@@ -54,6 +55,8 @@ pub(crate) struct Call {
     pub(crate) freshness: Freshness,
     /// Present if the request is a write of an import.
     pub(crate) import: Option<ImportHeader>,
+    /// Present if the request is a dry run: its bucket, with the settings that it assumes.
+    pub(crate) dry_run: Option<Box<Bucket>>,
     /// The verified body, if it is an XML document or a policy, and is not empty.
     pub(crate) xml: Option<Bytes>,
     /// The headers that follow an `aws-chunked` body. They are available once it has been read.
@@ -179,6 +182,7 @@ impl Call {
             freshness: Freshness::of(&principal),
             principal: principal.at(sender_of(&request.http).address),
             import: None,
+            dry_run: None,
             xml: None,
             trailers: None,
             prefetch: Cell::new(None),

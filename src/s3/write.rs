@@ -250,6 +250,10 @@ pub(super) async fn put_object(
     input: dto::PutObjectInput,
 ) -> OperationResult<dto::PutObjectOutput> {
     let new = new_object(call, &input.bucket, &input.key).await?;
+    if call.dry_run.is_some() {
+        new.plan(call)?;
+        return Ok(S3Response::new(dto::PutObjectOutput::default()));
+    }
     let verifier = BodyVerifier::for_request(call, None).await?;
     let chunks = verifier.request_body(input.body);
     let stored = store_object(call, new, verifier, chunks).await?;

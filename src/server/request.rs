@@ -12,6 +12,7 @@
 
 mod abandonment;
 pub mod authorization;
+mod consequences;
 mod log;
 pub mod metrics;
 pub(crate) mod proxies;
@@ -110,6 +111,8 @@ pub struct Details {
     pub object: Option<String>,
     /// What an action has exposed, deleted and ended.
     pub consequences: Vec<Consequence>,
+    /// Those consequences as the client may see them.
+    pub shown: Vec<Consequence>,
 }
 
 /// Applies `change` to the [`Details`] of a request.
@@ -248,6 +251,9 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
 
     let tapped = span.in_scope(|| report(response.request(), &mut details, outcome));
 
+    if response.status().is_success() {
+        consequences::add_headers(response.headers_mut(), &details.shown);
+    }
     finish_headers(&mut response, details.id);
     Ok(response.map_body(|_, body| ResponseBody {
         body,

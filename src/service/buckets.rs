@@ -537,18 +537,36 @@ impl Buckets {
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<Vec<Consequence>, Error> {
         self.blobs.barriers.pass().await?;
-        let bucket = self.bucket(name)?.unwrap_or_else(|| Bucket {
+        let review = Review::by_node();
+        self.check_configure_of(&review, &self.bucket_or_new(name)?, change)?;
+        Ok(review.accepted())
+    }
+
+    /// Fails if [`Self::configure`] would refuse the change of a bucket that is like `bucket`.
+    /// Writes nothing.
+    pub fn check_configure_of(
+        &self,
+        review: &Review,
+        bucket: &Bucket,
+        change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        match self.plan_change(review, bucket, change)? {
+            SettingsEdit::WriteIfEmpty(_) => {
+                self.check_empty(&bucket.name).map_err(explain_mode_change)
+            }
+            SettingsEdit::Keep | SettingsEdit::Write(_) | SettingsEdit::Delete => Ok(()),
+        }
+    }
+
+    /// Returns the bucket of that name in the local store, or else what a new one would be.
+    pub fn bucket_or_new(&self, name: &str) -> Result<Bucket, Error> {
+        Ok(self.bucket(name)?.unwrap_or_else(|| Bucket {
             name: name.to_owned(),
             created: self.now(),
             config: BucketConfig::default(),
             incarnation: None,
             authors: None,
-        });
-        let review = Review::by_node();
-        if let SettingsEdit::WriteIfEmpty(_) = self.plan_change(&review, &bucket, change)? {
-            self.check_empty(name).map_err(explain_mode_change)?;
-        }
-        Ok(review.accepted())
+        }))
     }
 
     /// Has `review` accept a change of the bucket `name` from `before` to `after`. Returns the

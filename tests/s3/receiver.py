@@ -2,6 +2,7 @@
 
 import contextlib
 import http.server
+import json
 import threading
 from urllib.parse import unquote_plus
 
@@ -12,7 +13,7 @@ from standardwebhooks import Webhook
 class Receiver:
     """Adds the webhook `name` at a node. While `is_down`, it closes each connection without an answer."""
 
-    def __init__(self, node, name, user="", **settings):
+    def __init__(self, node, name, user="", is_signed=True, **settings):
         self.is_down = False
         self.requests = []
         receiver = self
@@ -29,7 +30,8 @@ class Receiver:
                 body = self.rfile.read(int(self.headers["content-length"]))
                 self.close_connection = receiver.is_down or len(body) < int(self.headers["content-length"])
                 if not self.close_connection:
-                    receiver.requests.append((self.headers["authorization"], receiver.verifier.verify(body, dict(self.headers))))
+                    message = receiver.verifier.verify(body, dict(self.headers)) if is_signed else json.loads(body)
+                    receiver.requests.append((self.headers["authorization"], message))
                     self.wfile.write(b"HTTP/1.1 204 No Content\r\n\r\n")
 
         class Server(http.server.ThreadingHTTPServer):
@@ -37,7 +39,8 @@ class Receiver:
 
         server = Server(("127.0.0.1", 0), Handler)
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        stored = node.ask("PUT", f"/-/webhooks/{name}", {"url": f"http://{user}127.0.0.1:{server.server_port}/", **settings})
+        self.url = f"http://{user}127.0.0.1:{server.server_port}/"
+        stored = node.ask("PUT", f"/-/webhooks/{name}", {"url": self.url, **settings})
         self.arn, self.verifier = stored["arn"], Webhook(stored["secret"])
 
     def subscribe(self, s3, bucket, events=("s3:ObjectCreated:*", "s3:ObjectRemoved:*"), **more):

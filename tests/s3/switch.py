@@ -27,7 +27,7 @@ from inventory import differences, inventory
 from load import free_address
 from nodes import FOLDER, KEY, MIB, SECRET, Node, WithBucket, client, network, send
 from receiver import Receiver
-from test_import import REMOTE, TOMORROW, AnySource, Following, public
+from test_import import REMOTE, TOMORROW, AnySource, Following, losses, public
 from test_lists import document, names, versions
 
 Node.binary = os.environ.get("BINARY", Node.binary)
@@ -35,6 +35,7 @@ OBJECTS = int(os.environ.get("OBJECTS", 20_000))
 BUCKETS = "plain", "versions", "locked", "suspended", "web"
 ODD_KEYS = "a b+c%41", "a-b", "a.b", "a/b", "a/", "a0", "ü/<&>?#", "a=b;c,d", "~*'()"
 OLD_SECRET = "an old+secret/1"
+KMS_KEY = "key:" + "A" * 43 + "="
 NGINX = """daemon off; master_process off; pid nginx.pid; events {}
 http { access_log off; client_body_temp_path body; proxy_temp_path proxy;
 server { listen %s; location / { proxy_pass %s; proxy_set_header Host $http_host; } } }"""
@@ -141,11 +142,18 @@ class WithPrograms(unittest.TestCase):
         wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
         return nodes
 
-    def start_minio(self):
+    def start_minio(self, **variables):
         """Returns its URL. mc knows it as `old`."""
         address = "%s:%s" % free_address()
-        self.serve(address, "/minio/health/cluster", "minio", "server", "minio", "--address", address, MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off")
+        self.serve(address, "/minio/health/cluster", "minio", "server", "minio", "--address", address, MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off", MINIO_KMS_SECRET_KEY=KMS_KEY, **variables)
         os.environ["MC_HOST_old"] = f"http://{KEY}:{SECRET}@{address}"
+        return f"http://{address}"
+
+    def start_nginx(self, upstream):
+        """Returns the URL of a proxy for that MinIO."""
+        address = "%s:%s" % free_address()
+        (self.folder / "nginx.conf").write_text(NGINX % (address, upstream))
+        self.serve(address, "/minio/health/live", "nginx", "-e", "stderr", "-p", ".", "-c", "nginx.conf")
         return f"http://{address}"
 
 
@@ -166,17 +174,26 @@ class FromMinio(AnySource, WithPrograms, WithBucket):
         link = self.old.generate_presigned_url("put_object", self.at)
         self.assertEqual(send("PUT", link, b"final", {"Content-Disposition": b"caf\xe9"}).status, 200)
         for _ in range(2):
-            self.run_import(1)
+            self.assertIn("/key: the node answered 400", self.import_after_dry_run())
             self.assertEqual((self.shown(), self.read(VersionId=draft)), (None, b"draft"))
+
+    def test_a_dry_run_lists_the_settings_that_the_node_refuses(self):
+        self.enable_versions()
+        self.say("mc", "ilm", "rule", "add", f"old/{self.bucket}", "--expire-days=30", "--expire-all-object-versions")
+        self.say("mc", "encrypt", "set", "sse-s3", f"old/{self.bucket}")
+        self.put(self.old, "key")
+        self.assertRegex(self.import_after_dry_run(), r"^\w+: its setting lifecycle, .*ExpiredObjectAllVersions.*$")
+        self.assertEqual(self.new.head_object(**self.at)["ServerSideEncryption"], "AES256")
+
+    def test_a_dry_run_lists_that_the_key_server_is_not_kept(self):
+        self.put(self.old, "key", ServerSideEncryption="aws:kms", SSEKMSKeyId="key")
+        self.assertIn("keys from a key server", self.import_after_dry_run())
 
 
 class FromMinioBehindNginx(FromMinio):
     def setUp(self):
         super().setUp()
-        address = "%s:%s" % free_address()
-        (self.folder / "nginx.conf").write_text(NGINX % (address, self.source_url))
-        self.serve(address, "/minio/health/live", "nginx", "-e", "stderr", "-p", ".", "-c", "nginx.conf")
-        self.source_url = f"http://{address}"
+        self.source_url = self.start_nginx(self.source_url)
 
 
 class BesideMinio(WithPrograms):
@@ -230,7 +247,7 @@ class BesideMinio(WithPrograms):
             self.assertEqual(self.listed("--versions", f"{alias}/many"), before, alias)
 
 
-class Minio(WithPrograms):
+class WithMinio(WithPrograms):
     def setUp(self):
         super().setUp()
         self.url = self.start_minio()
@@ -257,6 +274,8 @@ class Minio(WithPrograms):
     def set_versioning(self, bucket, status="Enabled"):
         self.old.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": status})
 
+
+class Minio(WithMinio):
     def fill(self):
         for bucket in BUCKETS:
             self.old.create_bucket(Bucket=bucket, ObjectLockEnabledForBucket=bucket == "locked")
@@ -325,7 +344,9 @@ class Minio(WithPrograms):
         print(f"{said}the writes paused for {now() - began:.1f} s")
         self.assertEqual(code, 0)
         for bucket in BUCKETS:
-            self.assertEqual(differences(inventory(self.old, bucket), inventory(nodes[1].s3, bucket))[:2], [], bucket)
+            # The copy of a policy also says what MinIO implies.
+            found = differences(inventory(self.old, bucket), inventory(nodes[1].s3, bucket))
+            self.assertEqual([name for name, *_ in found], ["bucket_policy"] * (bucket == "web"), found[:2])
         self.assertEqual([send("GET", f"{nodes[2].url}/web/{key}").status for key in ("a/b", "a0")], [200, 401])
         self.application(client(nodes[2].url, "readwrite", OLD_SECRET), has_stopped)
 
@@ -418,9 +439,72 @@ class Minio(WithPrograms):
         statuses = lambda: [send(method, f"{node.url}/drop/{key}").status for method, key in (("GET", "old"), ("PUT", "new"))]
         for flags in ["--dry-run"], []:
             self.assertIn("--public-writes", node.command("import", self.url, *flags, **REMOTE).stdout)
-        self.assertEqual(statuses(), [401, 401])
+        self.assertEqual(statuses(), [200, 401])
         node.output("import", self.url, "--public-writes", **REMOTE)
         self.assertEqual(statuses(), [200, 201])
+
+    def test_a_dry_run_lists_the_keys_and_the_policies_that_the_node_refuses(self):
+        node = Node()
+        self.addCleanup(node.kill)
+        self.add_users("readonly", "objects", "consoleAdmin")
+        node.issue("read", id="readonly", secret="another secret")
+        node.ask("PUT", "/-/policies/objects", {"document": json.dumps({"Statement": POLICIES["bucket"]})})
+        users, before = self.export_users(), node.ask("GET", "/-/setup")
+        dry = node.command("import", self.url, *users, "--dry-run", **REMOTE)
+        self.assertEqual(node.ask("GET", "/-/setup"), before)
+        self.assertIn("warning: key consoleAdmin: MinIO's admin actions", dry.stderr)
+        self.assertRegex("\n".join(losses(dry)), "^key objects: .*Another policy has the name.*\nkey readonly: .*Another key has.*$")
+        self.assertEqual(losses(node.command("import", self.url, *users, **REMOTE)), losses(dry))
+
+    def test_a_policy_gives_nobody_more_than_it_did_and_what_it_gives_less_is_listed(self):
+        node = Node()
+        self.addCleanup(node.kill)
+        self.add_users("writeonly")
+        statements = {
+            "all": [allow("*", "all/*", Principal="*"), allow("GetObject", "all/closed", Principal="*", Effect="Deny")],
+            "named": [allow("GetObject", "named/*", Principal={"AWS": ["arn:aws:iam:::user/writeonly"]})],
+            "tags": [allow("GetObject GetObjectTagging", "tags/open", Principal="*")],
+        }
+        for bucket in statements:
+            self.old.create_bucket(Bucket=bucket)
+            self.old.put_bucket_policy(Bucket=bucket, Policy=json.dumps({"Version": "2012-10-17", "Statement": statements[bucket]}))
+            for key in "open", "closed":
+                self.old.put_object(Bucket=bucket, Key=key)
+        ended = node.command("import", self.url, *self.export_users(), **REMOTE)
+        self.assertRegex(ended.stdout, r"^.* all: that everybody may upload or delete \(s3:\*\).*\n.* tags: .*\(s3:GetObjectTagging\).*\n$")
+        self.assertIn("warning: named: its policy has statements for named users", ended.stderr)
+        for url in self.url, node.url:
+            self.assertEqual([send("GET", f"{url}/{path}").status == 200 for path in ("all/open", "all/closed", "tags/open")], [True, False, True])
+            for bucket in "all", "named":
+                self.assertRaisesRegex(ClientError, "AccessDenied", client(url, "writeonly", OLD_SECRET).get_object, Bucket=bucket, Key="closed")
+        self.assertEqual(send("PUT", f"{node.url}/all/new").status, 401)
+
+    def test_public_files_stay_public(self):
+        node, names = Node(), ("events", "messages", "metrics", "status", "members", "shares", "network", "invitations")
+        self.addCleanup(node.kill)
+        for bucket in *names, "blobs":
+            self.old.create_bucket(Bucket=bucket)
+            self.old.put_object(Bucket=bucket, Key="pre/k", Body=b"x", ACL="private")
+            self.say("mc", "anonymous", "set", "download", f"old/{bucket}")
+        dry, real = (node.command("import", self.url, *flags, **REMOTE) for flags in (["--dry-run"], []))
+        self.assertEqual(losses(dry), losses(real))
+        self.assertRegex(real.stdout, r"^not kept: blobs: its setting policy, .*routes of its own.*\n$")
+        for bucket in names:
+            node.s3.put_object(Bucket=bucket, Key="later", Body=b"x", ACL="private")
+            self.assertEqual([send("GET", f"{node.url}/{bucket}/{key}").data for key in ("pre/k", "later")], [b"x", b"x"], bucket)
+
+    def test_the_objects_that_minio_does_not_list_are_warned_of_and_copied_after_a_rename(self):
+        node = Node()
+        self.addCleanup(node.kill)
+        self.old.create_bucket(Bucket="one")
+        for key in "a", "a/b":
+            self.old.put_object(Bucket="one", Key=key, Body=key.encode())
+        self.assertNotIn("Contents", self.old.list_objects_v2(Bucket="one", Prefix="a/"))
+        for flags in ["--dry-run"], []:
+            self.assertIn("MinIO does not list", node.command("import", self.url, *flags, **REMOTE).stderr)
+        self.say("mc", "mv", "old/one/a", "old/one/renamed")
+        node.command("import", self.url, **REMOTE)
+        self.assertEqual(node.s3.get_object(Bucket="one", Key="a/b")["Body"].read(), b"a/b")
 
     def test_a_network_is_restored_from_its_encrypted_backup(self):
         nodes, mark = self.new_network(), "confidential"
@@ -448,6 +532,40 @@ class Minio(WithPrograms):
             self.addCleanup(node.kill)
             wait_until("it is ready", lambda: node.request("GET", "/readyz?strong", check=False).status == 200)
             self.assertEqual(differences(before, inventory(client(node.url, *key), mark)), [])
+
+
+class Events(WithPrograms):
+    def test_an_imported_rule_sends_what_it_sent_at_minio(self):
+        node = Node()
+        self.addCleanup(node.kill)
+        at_minio, at_node = Receiver(node, "unused", is_signed=False), Receiver(node, "H", token="Basic dTpw")
+        settings = {"ENABLE": "on", "ENDPOINT": at_minio.url, "AUTH_TOKEN": "Basic dTpw"}
+        url = self.start_minio(**{f"MINIO_NOTIFY_WEBHOOK_{name}_H": value for name, value in settings.items()})
+        self.say("mc", "mb", "--with-lock", "old/app")
+        self.say("mc", "event", "add", "old/app", "arn:minio:sqs::H:webhook", "--event=put,delete,get", "--suffix=*.json")
+        self.say("mc", "event", "add", "old/app", "arn:minio:sqs::H:webhook", "--event=ilm")
+        dry, real = (node.command("import", url, "--yes", *flags, **REMOTE) for flags in (["--dry-run"], []))
+        lost = "for arn:minio:sqs::H:webhook; a node sends only writes, and only to webhooks", "s3:ObjectAccessed:*"
+        self.assertEqual([losses(dry), losses(real)], [[f"app: its events {what}" for what in lost]] * 2)
+
+        def events(s3, receiver):
+            for key in "a.txt", "in/a b.json":
+                at = {"Bucket": "app", "Key": key}
+                s3.put_object(**at, Body=b"x", Metadata={"by-whom": "ann"}, ContentType="text/x", CacheControl="no-cache")
+                s3.put_object_tagging(**at, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
+                s3.delete_object_tagging(**at)
+                s3.put_object_legal_hold(**at, LegalHold={"Status": "ON"})
+                s3.put_object_retention(**at, Retention={"Mode": "GOVERNANCE", "RetainUntilDate": TOMORROW})
+                s3.delete_object(**at)
+            wait_until("six events have come", lambda: len(receiver.requests) >= 6)
+            found = {}
+            for token, message in receiver.requests:
+                [record] = message["Records"]
+                about = [record["s3"]["object"].get(name) for name in ("key", "size", "eTag", "contentType", "userMetadata")]
+                found[record["eventName"]] = token, message["Key"], about, record["userIdentity"], record["requestParameters"], record["source"]["host"]
+            return found
+
+        self.assertEqual(events(node.s3, at_node), events(client(url), at_minio))
 
 
 class Tools(WithPrograms):

@@ -26,6 +26,11 @@ def public(bucket, keys):
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
 
+def losses(ended):
+    """What an import has listed as not kept."""
+    return sorted(line.removeprefix("not kept: ") for line in ended.stdout.splitlines())
+
+
 class Following:
     """A running `import --follow`."""
 
@@ -88,6 +93,17 @@ class AnySource:
         ended = self.a.command("import", url or self.source_url, "--bucket", self.bucket, *flags, **REMOTE)
         self.assertEqual(ended.returncode, code, ended.stdout + ended.stderr)
         return ended.stdout + ended.stderr
+
+    def import_after_dry_run(self, *flags, node=None):
+        """Checks that a dry run changes nothing, and lists what the import then does. Returns that list."""
+        node = node or self.a
+        state = lambda: [node.ask("GET", path) for path in ("/-/setup", "/-/imports", f"/-/imports/{self.bucket}")]
+        run = lambda *more: node.command("import", self.source_url, "--bucket", self.bucket, "--yes", *flags, *more, **REMOTE)
+        before, dry = state(), run("--dry-run")
+        self.assertEqual(state(), before)
+        real = run()
+        self.assertEqual((dry.returncode, losses(dry)), (real.returncode, losses(real)), dry.stderr + real.stderr)
+        return "\n".join(losses(real))
 
     def put(self, s3, key, body=b"old", **more):
         return s3.put_object(Bucket=self.bucket, Key=key, Body=body, **more).get("VersionId")
@@ -195,11 +211,23 @@ class AnySource:
         self.run_import(0)
         self.old.delete_object(**self.at)
         self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "*"))
-        self.assertIn("could publish copies", self.run_import(1))
+        self.assertRegex(self.import_after_dry_run(), "no longer at the source.*\n.*could publish copies")
         self.assertEqual(self.anonymous("key", "kept"), [401, 401])
         self.put(self.old, "key", b"for everybody")
         self.run_import(0)
         self.assertEqual(self.anonymous("key", "kept"), [200, 200])
+
+    def test_a_policy_keeps_its_reads_and_its_writes_are_named(self):
+        policy = json.loads(public(self.bucket, "pub/*"))
+        policy["Statement"][0]["Action"] += ["s3:PutObject", "s3:DeleteObject"]
+        self.old.put_bucket_policy(Bucket=self.bucket, Policy=json.dumps(policy))
+        self.put(self.old, "pub/a")
+        self.put(self.old, "key")
+        writes = lambda: [send(method, f"{self.a.url}/{self.bucket}/pub/new").status for method in ("PUT", "DELETE")]
+        self.assertRegex(self.import_after_dry_run(), r"^\w+: that everybody may .*\(s3:DeleteObject, s3:PutObject\).* --public-writes$")
+        self.assertEqual((self.anonymous("pub/a", "key"), writes()), ([200, 401], [401, 401]))
+        self.assertEqual(self.import_after_dry_run("--public-writes"), "")
+        self.assertEqual((self.anonymous("pub/a", "key"), writes()), ([200, 401], [201, 204]))
 
     def test_private_acls_keep_counting_in_a_bucket_that_is_public_here(self):
         self.make_source_ignore_acls()
@@ -372,6 +400,23 @@ class Import(AnySource, WithBucket):
     def test_a_dry_run_names_a_missing_webhook(self):
         Receiver(source(), self.bucket).subscribe(self.old, self.bucket, ["s3:ObjectCreated:*"])
         self.assertIn(f"webhook set {self.bucket} URL", self.run_import(1, "--dry-run"))
+
+    def test_a_dry_run_meets_the_refusals_of_the_node_also_those_that_depend_on_earlier_settings(self):
+        old, bucket = self.old, {"Bucket": self.bucket}
+        self.new.delete_bucket(**bucket)
+        self.enable_versions()
+        old.put_object_lock_configuration(**bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+        old.put_bucket_policy(**bucket, Policy=public(self.bucket, "*"))
+        old.put_public_access_block(**bucket, PublicAccessBlockConfiguration={"BlockPublicPolicy": True})
+        self.put(old, "key", ObjectLockLegalHoldStatus="ON")
+        self.assertRegex(self.import_after_dry_run(), r"^\w+: its setting policy, because the node answered 403.*$")
+
+    def test_only_an_admin_makes_a_dry_run_and_only_of_an_operation_that_has_one(self):
+        header = {"x-amz-gossip-dry-run": "null"}
+        status = lambda method, *key: send(method, self.url, b"", signed(method, self.url, header, *key)).status
+        self.put(self.new, "key")
+        self.assertEqual([status("PUT"), status("PUT", *self.a.issue("write")), status("DELETE")], [200, 403, 501])
+        self.assertEqual(self.read(), b"old")
 
     def test_only_an_admin_chooses_dates_and_only_during_an_import(self):
         header = {"x-amz-gossip-import": '{"imported": {"id": "null", "date": 1}}'}

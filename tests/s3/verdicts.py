@@ -63,7 +63,7 @@ def any_request(draw, user):
     ])
 
 
-class Verdicts(switch.Minio):
+class Verdicts(switch.WithMinio):
     def test_imported_users_get_the_verdicts_that_they_got_at_minio(self):
         draw, users = random.Random(int(os.environ.get("SEED", 1))), [f"user{number}" for number in range(USERS)]
         for bucket in BUCKETS:
@@ -96,4 +96,4 @@ class Verdicts(switch.Minio):
 
 
 if __name__ == "__main__":
-    unittest.main(defaultTest="Verdicts.test_imported_users_get_the_verdicts_that_they_got_at_minio")
+    unittest.main()

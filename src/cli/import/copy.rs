@@ -57,13 +57,35 @@ impl Copier<'_> {
                 self.target
                     .add_request(Method::DELETE, version, insertion, &[])
             };
-            self.target.call(request, "").await?;
+            self.target.perform(request, "").await?;
             return Ok(Vec::new());
         };
+        if self.target.is_dry_run {
+            return self.copy_headers(version, insertion).await;
+        }
         match self.part_count(version, etag).await? {
             Some(count) => self.copy_multipart(version, insertion, count).await,
             None => with_retries(async || self.copy_whole(version, insertion, etag).await).await,
         }
+    }
+
+    /// Lets the node check the upload of `version` without its bytes, and returns descriptions of
+    /// what the copy would lack.
+    async fn copy_headers(
+        &self,
+        version: &ComparedVersion,
+        insertion: Option<Insertion>,
+    ) -> Result<Vec<&'static str>, S3Error> {
+        let head = self.source.head(version, None).await?;
+        let headers = self.upload_headers(version, &head).await?;
+        let upload = || {
+            let request = self
+                .target
+                .add_request(Method::PUT, version, insertion, &[]);
+            with_headers(request, &headers)
+        };
+        self.target.call(upload, "").await?;
+        Ok(losses_of(&head))
     }
 
     /// Returns the number of parts in which `version` was uploaded. Returns `None` if it was not a

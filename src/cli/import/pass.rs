@@ -22,7 +22,7 @@ use crate::remote::S3Error;
 /// What a pass does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Counts what it would copy.
+    /// Does what the last pass does to a target that stores nothing, and predicts the comparison.
     DryRun,
     /// Copies what the listings show to be different, and ends early if the user asks for the last
     /// pass.
@@ -293,6 +293,10 @@ impl Pass<'_> {
             let is_latest = !has_new_latest && versions.at_target.last() == Some(copy);
             if !may_remove || (is_latest && has_leftovers) {
                 has_leftovers = true;
+                // No comparison follows a dry run.
+                if self.mode == Mode::DryRun && !is_placeholder(copy) {
+                    self.report_differences(versions, &[*step]);
+                }
                 continue;
             }
 
@@ -375,10 +379,6 @@ impl Pass<'_> {
         if !self.should_perform(&step) {
             return Ok(Progress::Done);
         }
-        if self.mode == Mode::DryRun {
-            self.count(step);
-            return Ok(Progress::Done);
-        }
 
         match Box::pin(self.perform(step, insertion)).await {
             Ok(has_changed) => {
@@ -400,7 +400,7 @@ impl Pass<'_> {
         insertion: Option<Insertion>,
         error: &S3Error,
     ) -> Result<Progress, S3Error> {
-        let is_last_pass = self.mode == Mode::Last;
+        let is_last_pass = self.mode != Mode::Follow;
 
         // The version was deleted (404), is a delete marker now (405), or was overwritten (412)
         // since the source listed it. The next pass will see that, if there is one.

@@ -25,15 +25,20 @@ pub(super) fn adapt(policy: &Value) -> Result<Policy, String> {
     }
     let mut statements = each(document.get("Statement").unwrap_or(&Value::Null)).to_vec();
     for statement in &mut statements {
-        for element in ["Action", "NotAction"] {
-            add_implied(statement.get_mut(element), implied_action);
-        }
-        for element in ["Resource", "NotResource"] {
-            add_implied(statement.get_mut(element), implied_resource);
-        }
+        add_what_minio_implies(statement);
     }
     document.insert("Statement".to_owned(), statements.into());
     Policy::of_key(&policy.to_string()).map_err(|why| format!("cannot be enforced: {why}"))
+}
+
+/// Adds to a statement the actions and the resources that it also covers at MinIO.
+pub(super) fn add_what_minio_implies(statement: &mut Value) {
+    for element in ["Action", "NotAction"] {
+        add_implied(statement.get_mut(element), implied_action);
+    }
+    for element in ["Resource", "NotResource"] {
+        add_implied(statement.get_mut(element), implied_resource);
+    }
 }
 
 /// Returns `policy` with `name` in place of `${aws:username}`. For a service account, MinIO gives

@@ -11,8 +11,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use gossip_cdn_model::bucket::events::{Dialect, EventRule};
-use gossip_cdn_model::grant::policy::Policy;
+use gossip_cdn_model::bucket::events::{Dialect, EventRule, is_webhook_name};
 use gossip_cdn_model::object::import::ImportState;
 use gossip_cdn_schema::buckets::import::ExistingBucket;
 use gossip_cdn_schema::setup::webhooks::WebhooksResponse;
@@ -20,9 +19,10 @@ use roxmltree::Node;
 use serde_json::Value;
 
 use super::Import;
+use super::bucket_policy::CopiedPolicy;
 use super::source::{SourceBucket, is_public_acl};
 use super::target::TargetBucket;
-use crate::remote::{S3Error, parse_xml, text_of};
+use crate::remote::{S3Error, children, parse_xml, text_of};
 
 /// The settings that are copied. In this order the node accepts them, and the bucket is never more
 /// public than the source's.
@@ -41,6 +41,8 @@ const COPIED: [&str; 9] = [
 const UNSUPPORTED: [&str; 3] = ["replication", "website", "logging"];
 /// MinIO's additions to versioning. Without them, a bucket keeps more versions than before.
 const EXCLUSIONS: [&str; 2] = ["ExcludedPrefixes", "ExcludeFolders"];
+/// The elements by which a rule for events names its target.
+const EVENT_TARGETS: [&str; 3] = ["Queue", "Topic", "CloudFunction"];
 /// The settings that publish or delete objects. The copy of one must not outlast its original.
 const HAZARDOUS: [&str; 2] = ["policy", "lifecycle"];
 /// The setting that takes the place of encryption with a key server.
@@ -67,8 +69,6 @@ pub(super) struct Merge<'a> {
     /// `None` if the bucket did not exist before this pass.
     pub(super) existing: Option<ExistingBucket>,
     pub(super) state: ImportState,
-    /// Whether the merge only prints the changes.
-    pub(super) is_dry_run: bool,
     /// Whether a comparison has just found no difference between the copies and the source.
     pub(super) are_copies_current: bool,
 }
@@ -94,12 +94,8 @@ impl Merge<'_> {
         let mut awaits_comparison = false;
         for name in COPIED {
             let mut document = without_extensions(source.setting(name).await?, &mut losses);
-            if name == "policy"
-                && let Some(why) = self.policy_obstacle(&document, lacks_access_block)
-            {
-                losses.push(format!("its policy, so that makes nothing public: {why}"));
-                // Merge an empty policy, so that the copy of an earlier policy is removed.
-                document.clear();
+            if name == "policy" && !document.is_empty() {
+                document = self.policy_to_copy(&document, lacks_access_block, &mut losses);
             }
             if name == "encryption" && document.contains("aws:kms") {
                 losses.push("its key server: this network's key encrypts the bucket".to_owned());
@@ -127,19 +123,32 @@ impl Merge<'_> {
         })
     }
 
-    /// Returns why the source's `policy` cannot be copied, or `None` if it can.
-    fn policy_obstacle(&self, policy: &str, lacks_access_block: bool) -> Option<String> {
-        if policy.is_empty() {
-            return None;
-        }
-        match Policy::of_bucket(self.source.name, policy) {
-            Err(why) => Some(why),
-            Ok(policy) if policy.has_public_writes() && !self.import.allows_public_writes => Some(
-                "it lets everybody upload or delete; to accept that, add --public-writes"
-                    .to_owned(),
-            ),
-            Ok(_) if lacks_access_block => Some("its public access block is not kept".to_owned()),
-            Ok(_) => None,
+    /// Returns what the target gets of the source's `policy`, and adds the rest to `losses`. An
+    /// empty result makes the merge remove the copy of an earlier policy.
+    fn policy_to_copy(
+        &self,
+        policy: &str,
+        lacks_access_block: bool,
+        losses: &mut Vec<String>,
+    ) -> String {
+        let result = if lacks_access_block {
+            Err("its public access block is not kept".to_owned())
+        } else {
+            CopiedPolicy::of(self.source, policy, self.import.allows_public_writes)
+        };
+        match result {
+            Ok(copied) => {
+                for warning in copied.warnings {
+                    self.import
+                        .warn_once(&format!("warning: {}", self.source.name), warning);
+                }
+                losses.extend(copied.losses);
+                copied.document
+            }
+            Err(why) => {
+                losses.push(format!("its policy, so that makes nothing public: {why}"));
+                String::new()
+            }
         }
     }
 
@@ -164,12 +173,10 @@ impl Merge<'_> {
             ));
         }
 
-        if !self.is_dry_run {
-            self.target.ignore_acls().await?;
-            self.state.has_disabled_acls = true;
-            self.target.store_state(&self.state).await?;
-        }
-        let verb = if self.is_dry_run {
+        self.target.ignore_acls().await?;
+        self.state.has_disabled_acls = true;
+        self.target.store_state(&self.state).await?;
+        let verb = if self.target.is_dry_run {
             "would ignore"
         } else {
             "ignores"
@@ -186,7 +193,8 @@ impl Merge<'_> {
     /// reason if the setting may not be copied.
     async fn merge(&mut self, name: &str, document: &str) -> Result<Option<&'static str>, S3Error> {
         let source_hash = hash_of(document);
-        let target_hash = if self.is_dry_run && self.existing.is_none() {
+        // Reading a setting would create a bucket that the node's own settings name.
+        let target_hash = if self.target.is_dry_run && self.existing.is_none() {
             None
         } else {
             hash_of(&self.target.setting(name).await?)
@@ -197,7 +205,7 @@ impl Merge<'_> {
         if target_hash == source_hash {
             // Nothing needs to be written. But an earlier run may have been killed after it wrote
             // this value and before it recorded that, so record it now.
-            if has_changed_at_target && !self.is_dry_run && !self.target.has_own_objects().await? {
+            if has_changed_at_target && !self.target.has_own_objects().await? {
                 self.record(name, document).await?;
             }
             return Ok(None);
@@ -271,7 +279,7 @@ impl Merge<'_> {
         // A new policy, or a changed public access block, could publish copies whose originals have
         // since been deleted or made private. So it waits until the copies are known to match.
         let may_publish = name == "policy" || (name == "publicAccessBlock" && replaces);
-        if !may_publish || self.are_copies_current || self.is_dry_run {
+        if !may_publish || self.are_copies_current {
             return Ok(None);
         }
         let page = self.target.page(&[]).await?;
@@ -279,10 +287,10 @@ impl Merge<'_> {
         Ok(has_copies.then_some(MAY_BE_OUTDATED))
     }
 
-    /// Replaces a setting, or removes it if the document is empty. A dry run only prints the
-    /// change.
+    /// Replaces a setting, or removes it if the document is empty. A dry run prints the change.
     async fn write(&mut self, name: &str, document: &str) -> Result<(), S3Error> {
-        if self.is_dry_run {
+        self.target.store_setting(name, document).await?;
+        if self.target.is_dry_run {
             let one_line = Vec::from_iter(document.split_whitespace()).join(" ");
             let change = if one_line.is_empty() {
                 format!("would remove {name}")
@@ -290,9 +298,7 @@ impl Merge<'_> {
                 format!("would set {name} to {one_line}")
             };
             self.import.warn_once(self.source.name, &change);
-            return Ok(());
         }
-        self.target.store_setting(name, document).await?;
         self.record(name, document).await
     }
 
@@ -300,6 +306,9 @@ impl Merge<'_> {
     /// and of the `source_document` that it was copied from. A later merge compares with them to
     /// see which side has changed.
     async fn record(&mut self, name: &str, source_document: &str) -> Result<(), S3Error> {
+        if self.target.is_dry_run {
+            return Ok(());
+        }
         let target_document = self.target.setting(name).await?;
         set_hash(&mut self.state.settings, name, &target_document);
         set_hash(&mut self.state.source_settings, name, source_document);
@@ -404,17 +413,13 @@ async fn missing_webhook(target: &TargetBucket<'_>, document: &str) -> Option<St
         let Some(arn) = text_of(element, "Queue") else {
             continue;
         };
-        let rule = EventRule {
-            webhook: arn.to_owned(),
-            ..EventRule::default()
-        };
-        let name = rule.webhook_name();
+        let name = webhook_of(arn);
 
         // The admin of a single bucket may not list the webhooks. The node then checks the rules
         // when they are stored.
         let listing: WebhooksResponse = target.client.json("/-/webhooks").await.ok()?;
         if !listing.webhooks.iter().any(|webhook| webhook.name == name) {
-            return Some(name.to_owned());
+            return Some(name);
         }
     }
     None
@@ -448,18 +453,39 @@ fn without_extensions(mut document: String, losses: &mut Vec<String>) -> String 
     document
 }
 
-/// Describes `element` if it is an unsupported kind of event, or an exclusion from versioning.
+/// Describes `element` if it is an exclusion from versioning, or a rule or a kind of event that a
+/// node does not support.
 fn describe_extension(element: Node<'_, '_>) -> Option<String> {
     let name = element.tag_name().name();
-    let text = element.text().unwrap_or_default();
-    let queue = element.parent().and_then(|rule| text_of(rule, "Queue"));
-    if name == "Event" && !Dialect::of(queue.unwrap_or_default()).supports(text) {
-        Some(format!("its events {text}"))
-    } else if EXCLUSIONS.contains(&name) {
-        Some("its exclusions from versioning".to_owned())
-    } else {
-        None
+    if EXCLUSIONS.contains(&name) {
+        return Some("its exclusions from versioning".to_owned());
     }
+    if name == "Event" && !is_supported_event(element) {
+        return Some(format!("its events {}", element.text().unwrap_or_default()));
+    }
+
+    // The element is a rule for events if it names a target.
+    let mut targets = EVENT_TARGETS.into_iter();
+    let arn = targets.find_map(|target| text_of(element, target))?;
+    let has_events = children(element, "Event").any(is_supported_event);
+    let is_kept = name == "QueueConfiguration" && is_webhook_name(&webhook_of(arn)) && has_events;
+    (!is_kept)
+        .then(|| format!("its events for {arn}; a node sends only writes, and only to webhooks"))
+}
+
+/// Returns whether a node has the event that `element` names in a rule.
+fn is_supported_event(element: Node<'_, '_>) -> bool {
+    let arn = element.parent().and_then(|rule| text_of(rule, "Queue"));
+    Dialect::of(arn.unwrap_or_default()).supports(element.text().unwrap_or_default())
+}
+
+/// Returns the name of the webhook in `arn`, or all of `arn` if it names none.
+fn webhook_of(arn: &str) -> String {
+    let rule = EventRule {
+        webhook: arn.to_owned(),
+        ..EventRule::default()
+    };
+    rule.webhook_name().to_owned()
 }
 
 /// Returns a short hash of a JSON or XML document that does not depend on how a server orders and

@@ -38,7 +38,7 @@ pub(super) struct SourceBucket<'a> {
     /// Some servers cannot list versions, so the import asks for them only where there are any.
     pub(super) has_versions: bool,
     /// MinIO has no ACLs, and its listings can have the tags and the locks.
-    is_minio: bool,
+    pub(super) is_minio: bool,
     /// Whether the source is a node of another Gossip CDN network.
     pub(super) is_node: bool,
     /// Whether the ACL of an upload has no effect there.

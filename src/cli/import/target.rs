@@ -1,4 +1,9 @@
 //! The bucket into which an import writes, through the S3 API of a node.
+//!
+//! In a dry run, the same calls change nothing. The node checks settings and uploads as it would in
+//! a real run, and the other changes are not sent.
+
+use std::cell::RefCell;
 
 use awc::http::Method;
 use awc::{ClientRequest, ClientResponse, SendClientRequest};
@@ -6,7 +11,7 @@ use gossip_cdn_model::object::Tags;
 use gossip_cdn_model::object::import::{ImportState, Insertion};
 use gossip_cdn_model::object::lock::Retention;
 use gossip_cdn_schema::buckets::import::{
-    Annotations, ComparedPage, ComparedVersion, IMPORT_HEADER, ImportHeader,
+    Annotations, ComparedPage, ComparedVersion, DRY_RUN_HEADER, IMPORT_HEADER, ImportHeader,
 };
 use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_schema::time::rfc3339;
@@ -14,26 +19,41 @@ use serde_json::json;
 
 use super::listing::as_pairs;
 use crate::client::{Client, collect, with_query};
-use crate::remote::{Pairs, S3Error, escaped_path, success, with_retries};
+use crate::remote::{Pairs, S3Error, escaped_path, header, success, with_retries};
 
 /// A bucket of this network into which an import writes.
 pub(super) struct TargetBucket<'a> {
     pub(super) client: &'a Client,
     name: &'a str,
+    pub(super) is_dry_run: bool,
+    /// The value of [`DRY_RUN_HEADER`] for the next request of a dry run.
+    assumed_settings: RefCell<String>,
 }
 
 impl<'a> TargetBucket<'a> {
-    pub(super) fn new(client: &'a Client, name: &'a str) -> Self {
-        Self { client, name }
+    pub(super) fn new(client: &'a Client, name: &'a str, is_dry_run: bool) -> Self {
+        Self {
+            client,
+            name,
+            is_dry_run,
+            assumed_settings: RefCell::new("null".to_owned()),
+        }
     }
 
     /// Builds an S3 request for `key`, or for the bucket itself if `key` is empty.
     pub(super) fn request(&self, method: Method, key: &str, query: Pairs<'_>) -> ClientRequest {
         let path = format!("/{}/{}", self.name, escaped_path(key));
+        let is_checked_only = self.is_dry_run && !method.is_safe();
         // This header makes the node treat the request as one of the S3 API.
-        self.client
+        let request = self
+            .client
             .write(method, &path_and_query(&path, query))
-            .insert_header(("x-amz-user-agent", "import"))
+            .insert_header(("x-amz-user-agent", "import"));
+        if is_checked_only {
+            request.insert_header((DRY_RUN_HEADER, self.assumed_settings.borrow().as_str()))
+        } else {
+            request
+        }
     }
 
     /// Builds an S3 request that adds a copy of `version`, with the id, the date and the entity tag
@@ -104,21 +124,36 @@ impl<'a> TargetBucket<'a> {
             let response = self
                 .success(0, request().send_body(body.to_owned()))
                 .await?;
+            if let Some(settings) = header(&response, DRY_RUN_HEADER) {
+                self.assumed_settings.replace(settings.to_owned());
+            }
             Ok(collect(response).await?)
         })
         .await?;
         Ok(String::from_utf8_lossy(&response_body).into_owned())
     }
 
+    /// Sends a change that the node cannot check without making it, unless this is a dry run.
+    pub(super) async fn perform(
+        &self,
+        request: impl Fn() -> ClientRequest,
+        body: &str,
+    ) -> Result<(), S3Error> {
+        if !self.is_dry_run {
+            self.call(request, body).await?;
+        }
+        Ok(())
+    }
+
     /// Creates the bucket, unless it exists.
     pub(super) async fn create(&self) -> Result<(), S3Error> {
-        self.call(|| self.request(Method::PUT, "", &[]), "").await?;
-        Ok(())
+        self.perform(|| self.request(Method::PUT, "", &[]), "")
+            .await
     }
 
     /// Stores the state of the import in the settings of the bucket.
     pub(super) async fn store_state(&self, state: &ImportState) -> Result<(), S3Error> {
-        let path = format!("/-/imports/{}", self.name);
+        let path = format!("/-/imports/{}?dry_run={}", self.name, self.is_dry_run);
         let send = || self.client.write(Method::PUT, &path).send_json(state);
         self.client.persist(send).await?;
         Ok(())
@@ -175,10 +210,18 @@ impl<'a> TargetBucket<'a> {
 
     /// Makes the bucket ignore the ACLs of future uploads.
     pub(super) async fn ignore_acls(&self) -> Result<(), S3Error> {
-        let path = format!("/-/buckets/{}?ignore_acls=true", self.name);
-        self.call(|| self.client.write(Method::PATCH, &path), "")
-            .await?;
-        Ok(())
+        let Self {
+            name, is_dry_run, ..
+        } = self;
+        let path = format!("/-/buckets/{name}?ignore_acls=true&dry_run={is_dry_run}");
+        match self
+            .call(|| self.client.write(Method::PATCH, &path), "")
+            .await
+        {
+            // A dry run has not created the bucket, and a new bucket always accepts this change.
+            Err(error) if *is_dry_run && error.has_any_status(&[404]) => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     /// Gives `copy` a private ACL.
@@ -187,8 +230,7 @@ impl<'a> TargetBucket<'a> {
             self.change_request(Method::PUT, copy, Some("acl"))
                 .insert_header((OWN_ACL, "private"))
         };
-        self.call(request, "").await?;
-        Ok(())
+        self.perform(request, "").await
     }
 
     /// Deletes `copy`. First lifts its legal hold, which would prevent that.
@@ -202,9 +244,8 @@ impl<'a> TargetBucket<'a> {
             };
             self.annotate(copy, &without_hold).await?;
         }
-        self.call(|| self.change_request(Method::DELETE, copy, None), "")
-            .await?;
-        Ok(())
+        self.perform(|| self.change_request(Method::DELETE, copy, None), "")
+            .await
     }
 
     /// Gives `copy` the tags and locks in `annotations`. Sends only those that differ.
@@ -217,7 +258,7 @@ impl<'a> TargetBucket<'a> {
         for (old, new) in old_subresources.into_iter().zip(subresources(annotations)) {
             if old.xml != new.xml {
                 let request = || self.change_request(Method::PUT, copy, Some(new.name));
-                self.call(request, &new.xml).await?;
+                self.perform(request, &new.xml).await?;
             }
         }
         Ok(())

@@ -229,6 +229,12 @@ impl Rights {
         Ok(permissions)
     }
 
+    /// Returns whether the policies name an action of MinIO's admin API.
+    fn has_admin_actions(&self) -> bool {
+        let mut policies = self.policies.values();
+        policies.any(|policy| policy.text().contains("\"admin:"))
+    }
+
     /// Returns whether the key `id` may get some right in `bucket`.
     fn apply_to(&self, id: &str, bucket: &str) -> bool {
         let key = Requester {
@@ -296,13 +302,13 @@ pub(super) async fn issue_keys(
             }
         };
         warn_of_opened_buckets(import, &account.id, &rights, native_buckets);
+        if rights.has_admin_actions() {
+            let warning = "MinIO's admin actions in its policies give nothing here";
+            import.warn_once(&format!("warning: {subject}"), warning);
+        }
 
         let summary = printable(&format!("{subject} may {}", permissions.join(" ")));
-        if is_dry_run {
-            import.screen.note(&summary);
-            continue;
-        }
-        if let Err(why) = store_policies(import, &rights).await? {
+        if let Err(why) = store_policies(import, &rights, is_dry_run).await? {
             report_no_key(import, &account.id, &why).await?;
             continue;
         }
@@ -314,12 +320,8 @@ pub(super) async fn issue_keys(
             secret: Some(account.secret),
             ..Default::default()
         };
-        let send = || {
-            import
-                .client
-                .write(Method::POST, "/-/keys")
-                .send_json(&request)
-        };
+        let path = format!("/-/keys?dry_run={is_dry_run}");
+        let send = || import.client.write(Method::POST, &path).send_json(&request);
         match import.client.persist(send).await {
             Ok(_) => import.screen.note(&summary),
             Err(CommandError::Failed(why) | CommandError::Conflict(why)) => {
@@ -336,13 +338,14 @@ pub(super) async fn issue_keys(
 async fn store_policies(
     import: &Import<'_>,
     rights: &Rights,
+    is_dry_run: bool,
 ) -> Result<Result<(), String>, CommandError> {
     for (name, policy) in rights.named() {
         let request = PolicyRequest {
             document: policy.text().to_owned(),
             keep: true,
         };
-        let path = format!("/-/policies/{}", escaped(name));
+        let path = format!("/-/policies/{}?dry_run={is_dry_run}", escaped(name));
         let send = || import.client.write(Method::PUT, &path).send_json(&request);
         match import.client.persist(send).await {
             Ok(_) => {}

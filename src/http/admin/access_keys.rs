@@ -20,6 +20,7 @@ use gossip_cdn_service::auth::{ChosenKey, Identity, KeyRequest, SessionKey};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::DryRunQuery;
 use crate::auth::may::{AnyKey, MayManageAccess};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
@@ -51,9 +52,11 @@ pub(crate) struct SessionQuery {
 /// Issues an access key that is valid on every node of this node's owner.
 #[utoipa::path(
     tag = "access",
+    params(DryRunQuery),
     request_body = AccessKeyRequest,
     responses(
         (status = 201, description = "The new key, with its secret", body = AccessKeyResponse),
+        (status = 204, description = "In a dry run: the key can be issued once its policies exist"),
         (
             status = 400,
             description = "A permission, the validity period or the name is not valid",
@@ -70,6 +73,7 @@ pub(crate) struct SessionQuery {
 pub(crate) async fn issue(
     _may: MayManageAccess,
     request: HttpRequest,
+    query: Query<DryRunQuery>,
     body: JsonBody<AccessKeyRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -104,6 +108,13 @@ pub(crate) async fn issue(
         bytes,
     };
 
+    if query.dry_run {
+        auth::note_routine(&request);
+        service
+            .check_issue(&auth::review(&request), &key_request)
+            .await?;
+        return Ok(HttpResponse::NoContent().finish());
+    }
     let key = service
         .issue_key(&auth::review(&request), key_request)
         .await?;

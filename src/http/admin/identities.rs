@@ -3,12 +3,14 @@
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, put};
+use gossip_cdn_protocol::model::grant::identity::Identities;
 use gossip_cdn_schema::access::{ExplanationResponse, PolicyRequest};
 use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_service::auth::set_policy;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::DryRunQuery;
 use crate::auth;
 use crate::auth::may::MayManageAccess;
 use crate::body::JsonBody;
@@ -48,7 +50,7 @@ pub(crate) async fn list_identities(
 /// Adds or replaces a policy. It applies at once to the keys and the roles that name it.
 #[utoipa::path(
     tag = "access",
-    params(("name" = String, Path, description = "The name of the policy")),
+    params(("name" = String, Path, description = "The name of the policy"), DryRunQuery),
     request_body = PolicyRequest,
     responses(
         (status = 204, description = "The live nodes have the policy"),
@@ -64,19 +66,25 @@ pub(crate) async fn put_policy(
     _may: MayManageAccess,
     request: HttpRequest,
     name: Path<String>,
+    query: Query<DryRunQuery>,
     JsonBody(body): JsonBody<PolicyRequest>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service
-        .change_identities(&auth::review(&request), |identities| {
-            let existing = identities.policies.get(name.as_str());
-            if body.keep && existing.is_some_and(|policy| policy.text() != body.document) {
-                let why = format!("Another policy has the name {name}.");
-                return Err(Error::Conflict("policy-exists", why));
-            }
-            set_policy(identities, &name, &body.document)
-        })
-        .await?;
+    let change = |identities: &mut Identities| {
+        let existing = identities.policies.get(name.as_str());
+        if body.keep && existing.is_some_and(|policy| policy.text() != body.document) {
+            let why = format!("Another policy has the name {name}.");
+            return Err(Error::Conflict("policy-exists", why));
+        }
+        set_policy(identities, &name, &body.document)
+    };
+    let review = auth::review(&request);
+    if query.dry_run {
+        auth::note_routine(&request);
+        service.check_identities_change(&review, change).await?;
+    } else {
+        service.change_identities(&review, change).await?;
+    }
     Ok(HttpResponse::NoContent().finish())
 }
 

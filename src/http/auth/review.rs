@@ -5,19 +5,12 @@
 
 use std::rc::Rc;
 
-use actix_web::http::header::{HeaderName, HeaderValue};
-use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
-use gossip_cdn_schema::access::consequences::{CONFIRM, CONSEQUENCE};
+use actix_web::{HttpMessage as _, HttpRequest};
+use gossip_cdn_schema::access::consequences::CONFIRM;
 use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_service::consequences::{Naming, Review};
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::{principal, service_of};
-
-/// The most bytes of consequences in the headers of a response. nginx accepts 4 KiB of headers.
-const MAX_HEADERS: usize = 2048;
-/// What is percent-encoded in a header, besides all that is not ASCII.
-const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
 /// Returns the review of a request that names all its consequences.
 pub(crate) fn review(request: &HttpRequest) -> Rc<Review> {
@@ -39,43 +32,16 @@ pub(crate) fn note_routine(request: &HttpRequest) {
     note(request, |details| details.action = Some(Action::Routine));
 }
 
-/// Adds the accepted consequences of a request to its response, and notes them for the audit trail.
-pub(super) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
-    if request.method().is_safe() {
-        return;
-    }
+/// Notes the accepted consequences of a request, for the audit trail and the response. A request
+/// with several steps has some even if it has failed.
+pub(super) fn note_consequences(request: &HttpRequest) {
     let Some(review) = request.extensions_mut().remove::<Rc<Review>>() else {
         return;
     };
-    // A request with several steps may have failed after some of them.
-    note(request, |details| details.consequences = review.accepted());
-    let Ok(service) = service_of(request) else {
-        return;
-    };
-    if !response.status().is_success() {
-        return;
-    }
-
-    let consequences = service.consequences_for_author(&review);
-    let mut room = MAX_HEADERS;
-    for (index, consequence) in consequences.iter().enumerate() {
-        let text = utf8_percent_encode(&consequence.text, ENCODED).to_string();
-        let Some(rest) = room.checked_sub(CONSEQUENCE.len() + text.len()) else {
-            let left_out = consequences.len() - index;
-            append(
-                response,
-                format!("has more consequences ({left_out}); see the audit trail"),
-            );
-            break;
-        };
-        room = rest;
-        append(response, text);
-    }
-}
-
-fn append(response: &mut HttpResponse, text: String) {
-    if let Ok(value) = HeaderValue::try_from(text) {
-        let name = HeaderName::from_static(CONSEQUENCE);
-        response.headers_mut().append(name, value);
+    if let Ok(service) = service_of(request) {
+        note(request, |details| {
+            details.consequences = review.accepted();
+            details.shown = service.consequences_for_author(&review);
+        });
     }
 }

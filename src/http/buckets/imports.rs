@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::auth::may::{AnyKey, May, MayAdmin, WholeBucket};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-use crate::{auth, uncached_json};
+use crate::{DryRunQuery, auth, uncached_json};
 
 /// Where a page begins.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -70,7 +70,7 @@ pub(crate) async fn list_imports(
 /// Begins, continues or ends the import into a bucket.
 #[utoipa::path(
     tag = "buckets",
-    params(("bucket" = String, Path, description = "The bucket's name")),
+    params(("bucket" = String, Path, description = "The bucket's name"), DryRunQuery),
     request_body = Object,
     responses(
         (status = 204, description = "The state is stored"),
@@ -85,11 +85,12 @@ pub(crate) async fn list_imports(
 pub(crate) async fn put_import(
     May(WholeBucket(name)): MayAdmin<WholeBucket>,
     request: HttpRequest,
+    query: Query<DryRunQuery>,
     JsonBody(state): JsonBody<ImportState>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     auth::note_routine(&request);
-    Box::pin(service.set_import(&name, &state)).await?;
+    Box::pin(service.set_import(&name, &state, query.dry_run)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -144,6 +144,23 @@ impl Statement {
     fn is_public(&self) -> bool {
         self.effect == Effect::Allow && self.parties.contains(&Party::Everybody)
     }
+
+    /// Returns whether this statement allows everybody to upload or to delete.
+    fn has_public_writes(&self) -> bool {
+        let has = |action| self.actions.contains(action);
+        self.is_public() && (has(Action::CreateObject) || has(Action::DeleteObject))
+    }
+
+    /// Returns the names of this statement's actions by which a client without a key can read.
+    fn public_reads(&self) -> Vec<&'static str> {
+        let mut names = Vec::new();
+        for &action in Action::ALL {
+            if self.actions.contains(action) && action.is_reading() && action.is_for_strangers() {
+                names.push(action.name());
+            }
+        }
+        names
+    }
 }
 
 impl Policy {
@@ -224,10 +241,28 @@ impl Policy {
 
     /// Returns whether this policy of a bucket allows clients without a key to upload or to delete.
     pub fn has_public_writes(&self) -> bool {
-        self.statements.iter().any(|statement| {
-            let has = |action| statement.actions.contains(action);
-            statement.is_public() && (has(Action::CreateObject) || has(Action::DeleteObject))
-        })
+        self.statements.iter().any(Statement::has_public_writes)
+    }
+
+    /// Returns this policy of a bucket without the uploads and deletes that it allows everybody. A
+    /// statement that allows them keeps only what strangers may read. Returns `None` if nothing is
+    /// left.
+    pub fn without_public_writes(&self) -> Option<Self> {
+        let document: Value = serde_json::from_str(&self.text).expect("it was parsed before");
+        let mut kept = Vec::new();
+        for (written, parsed) in each(&document["Statement"]).iter().zip(self.statements()) {
+            let mut statement = written.as_object().cloned().unwrap_or_default();
+            if parsed.has_public_writes() {
+                let reads = parsed.public_reads();
+                if reads.is_empty() {
+                    continue;
+                }
+                statement.remove("NotAction");
+                statement.insert("Action".to_owned(), reads.into());
+            }
+            kept.push(Value::Object(statement));
+        }
+        Self::of_written(&kept)
     }
 
     /// Returns whether any statement denies.
@@ -320,10 +355,15 @@ impl Policy {
                 }
             }
         }
-        if kept.is_empty() {
+        Self::of_written(&kept)
+    }
+
+    /// Builds a policy of valid statements in JSON; `None` if there are none.
+    fn of_written(statements: &[Value]) -> Option<Self> {
+        if statements.is_empty() {
             return None;
         }
-        let text = json!({ "Version": document::VERSION, "Statement": kept }).to_string();
+        let text = json!({ "Version": document::VERSION, "Statement": statements }).to_string();
         Some(Self::parse(&text).expect("each statement was parsed before"))
     }
 }

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use gossip_cdn_schema::buckets::import::IMPORT_HEADER;
+use gossip_cdn_schema::buckets::import::{DRY_RUN_HEADER, IMPORT_HEADER};
 use gossip_cdn_schema::headers::OWN_ACL;
 
 use super::{Parameter, Parameters, Place};
@@ -43,14 +43,23 @@ const TABLE: &[(&str, Parameters)] = &[
     ("GetPublicAccessBlock", &[&[query("publicAccessBlock")]]),
     (
         "PutPublicAccessBlock",
-        &[&[query("publicAccessBlock")], CHECKSUM, ACCESS_BLOCK],
+        &[
+            DRY_RUN,
+            &[query("publicAccessBlock")],
+            CHECKSUM,
+            ACCESS_BLOCK,
+        ],
     ),
-    ("DeletePublicAccessBlock", &[&[query("publicAccessBlock")]]),
+    (
+        "DeletePublicAccessBlock",
+        &[DRY_RUN, &[query("publicAccessBlock")]],
+    ),
     ("GetBucketPolicy", &[&[query("policy")]]),
     // No policy takes a right away from a key.
     (
         "PutBucketPolicy",
         &[
+            DRY_RUN,
             &[
                 query("policy"),
                 no_effect("x-amz-confirm-remove-self-bucket-access"),
@@ -58,34 +67,40 @@ const TABLE: &[(&str, Parameters)] = &[
             CHECKSUM,
         ],
     ),
-    ("DeleteBucketPolicy", &[&[query("policy")]]),
+    ("DeleteBucketPolicy", &[DRY_RUN, &[query("policy")]]),
     ("GetBucketPolicyStatus", &[&[query("policyStatus")]]),
     ("GetBucketCors", &[&[query("cors")]]),
-    ("PutBucketCors", &[&[query("cors")], CHECKSUM, CORS]),
-    ("DeleteBucketCors", &[&[query("cors")]]),
+    (
+        "PutBucketCors",
+        &[DRY_RUN, &[query("cors")], CHECKSUM, CORS],
+    ),
+    ("DeleteBucketCors", &[DRY_RUN, &[query("cors")]]),
     ("GetBucketEncryption", &[&[query("encryption")]]),
     (
         "PutBucketEncryption",
-        &[&[query("encryption")], CHECKSUM, ENCRYPTION],
+        &[DRY_RUN, &[query("encryption")], CHECKSUM, ENCRYPTION],
     ),
-    ("DeleteBucketEncryption", &[&[query("encryption")]]),
+    ("DeleteBucketEncryption", &[DRY_RUN, &[query("encryption")]]),
     ("GetBucketLifecycleConfiguration", &[&[query("lifecycle")]]),
     (
         "PutBucketLifecycleConfiguration",
-        &[&[query("lifecycle")], CHECKSUM, LIFECYCLE],
+        &[DRY_RUN, &[query("lifecycle")], CHECKSUM, LIFECYCLE],
     ),
-    ("DeleteBucketLifecycle", &[&[query("lifecycle")]]),
+    ("DeleteBucketLifecycle", &[DRY_RUN, &[query("lifecycle")]]),
     (
         "GetBucketNotificationConfiguration",
         &[&[query("notification")]],
     ),
     (
         "PutBucketNotificationConfiguration",
-        &[&[query("notification")], CHECKSUM, EVENTS],
+        &[DRY_RUN, &[query("notification")], CHECKSUM, EVENTS],
     ),
     ("GetBucketTagging", &[&[query("tagging")]]),
-    ("PutBucketTagging", &[&[query("tagging")], CHECKSUM, TAGS]),
-    ("DeleteBucketTagging", &[&[query("tagging")]]),
+    (
+        "PutBucketTagging",
+        &[DRY_RUN, &[query("tagging")], CHECKSUM, TAGS],
+    ),
+    ("DeleteBucketTagging", &[DRY_RUN, &[query("tagging")]]),
     ("GetObjectTagging", &[&[query("tagging"), VERSION]]),
     (
         "PutObjectTagging",
@@ -96,6 +111,7 @@ const TABLE: &[(&str, Parameters)] = &[
     (
         "PutBucketVersioning",
         &[
+            DRY_RUN,
             &[
                 query("versioning"),
                 element("Status"),
@@ -108,7 +124,7 @@ const TABLE: &[(&str, Parameters)] = &[
     ("GetObjectLockConfiguration", &[&[query("object-lock")]]),
     (
         "PutObjectLockConfiguration",
-        &[&[query("object-lock")], CHECKSUM, LOCK_SETTINGS],
+        &[DRY_RUN, &[query("object-lock")], CHECKSUM, LOCK_SETTINGS],
     ),
     ("GetObjectRetention", &[&[query("retention"), VERSION]]),
     (
@@ -185,6 +201,7 @@ const TABLE: &[(&str, Parameters)] = &[
     (
         "PutObject",
         &[
+            DRY_RUN,
             IMPORT,
             NEW_OBJECT,
             CHECKSUM,
@@ -328,6 +345,7 @@ const BYPASS: Parameter = header_or_query("x-amz-bypass-governance-retention");
 const CHECKSUM_TYPE: Parameter = header_or_query("x-amz-checksum-type");
 
 const IMPORT: &[Parameter] = &[header(IMPORT_HEADER)];
+const DRY_RUN: &[Parameter] = &[header(DRY_RUN_HEADER)];
 
 const ALGORITHM: &[Parameter] = &[
     header_or_query("x-amz-checksum-algorithm"),

@@ -2,14 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_model::bucket::BucketConfig;
+use gossip_cdn_model::bucket::access::PublicAccessBlock;
+use gossip_cdn_model::object::archive::Versioning;
 use gossip_cdn_model::object::import::{ImportState, Imported, Insertion};
-use gossip_cdn_model::object::lock::Retention;
+use gossip_cdn_model::object::lock::{LockSettings, Retention};
 use gossip_cdn_model::object::{Acl, Tags};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 /// Makes an S3 request the write of an import. Its value is an [`ImportHeader`] in JSON.
 pub const IMPORT_HEADER: &str = "x-amz-gossip-import";
+/// Makes the node check an S3 request that changes a setting or uploads an object, and write
+/// nothing. Its value is JSON: `null`, or the [`AssumedSettings`] that an earlier response had in
+/// this header.
+pub const DRY_RUN_HEADER: &str = "x-amz-gossip-dry-run";
 /// In an admin's answer to HeadBucket, the URL from which the bucket is imported.
 pub const SOURCE_HEADER: &str = "x-amz-gossip-import-source";
 /// The headers that a node replaces in a private download, each with the one that has the stored
@@ -30,6 +37,34 @@ pub struct ImportHeader {
     pub etag: Option<String>,
     /// Its place among the versions of its key; `None` if it is the latest.
     pub insertion: Option<Insertion>,
+}
+
+/// What the requests of a dry run have made of those settings of a bucket on which the checks of
+/// later requests depend.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AssumedSettings {
+    versioning: Option<Versioning>,
+    lock: Option<LockSettings>,
+    public_access_block: Option<PublicAccessBlock>,
+}
+
+impl AssumedSettings {
+    /// Takes these settings from `config`.
+    pub fn of(config: &BucketConfig) -> Self {
+        Self {
+            versioning: config.versioning,
+            lock: config.lock,
+            public_access_block: config.public_access_block,
+        }
+    }
+
+    /// Puts these settings into `config`.
+    pub fn apply_to(self, config: &mut BucketConfig) {
+        config.versioning = self.versioning;
+        config.lock = self.lock;
+        config.public_access_block = self.public_access_block;
+    }
 }
 
 /// The imports into the buckets in which the client has the admin right.

@@ -65,6 +65,24 @@ impl Service {
         Ok(())
     }
 
+    /// Fails if [`Self::change_identities`] would refuse the change now. Writes nothing.
+    pub async fn check_identities_change(
+        &self,
+        review: &Review,
+        change: impl Fn(&mut Identities) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.require_locked()?;
+        self.barriers.pass().await?;
+        let before = self.identities()?;
+        let mut after = Identities::clone(&before);
+        change(&mut after)?;
+        check_identities(&after)?;
+        self.accept(
+            review,
+            compare(&identity_facts(&before), &identity_facts(&after)),
+        )
+    }
+
     /// Adds or replaces the provider `name`. A change ends the sessions of its roles.
     pub fn set_provider(
         &self,

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::grant::{
 use gossip_cdn_protocol::{ContentHash, WallTime};
 
 use super::{DEMO_SECRET, check_policy_names, is_temporary_id};
-use crate::consequences::{Review, key_fact};
+use crate::consequences::{Consequence, Review, key_fact};
 use crate::{Error, Service};
 
 /// The longest validity period that a client can ask for, in seconds: ten years.
@@ -50,6 +50,16 @@ pub struct ChosenKey {
 }
 
 impl KeyRequest {
+    /// Returns the consequences of issuing the key. They name no random id, because a confirmation
+    /// must match a second request.
+    fn consequences(&self) -> Vec<Consequence> {
+        let name = match &self.chosen {
+            Some(chosen) => chosen.id.clone(),
+            None => format!("named {:?}", self.name),
+        };
+        Vec::from_iter(key_fact(&name, &self.scope).begins())
+    }
+
     /// Returns whether an existing key already has all the values that this request asks for.
     pub fn is_met_by(&self, key: &IssuedKey) -> bool {
         let has_same_terms = self.name == key.name
@@ -128,31 +138,15 @@ impl Service {
         let mut id = random_key_id()?;
         let mut secret = random_secret()?;
         if let Some(chosen) = &request.chosen {
-            let (existing_key, next_id) = self.look_up_chosen(&chosen.id).await?;
-            let is_id_unused = matches!(existing_key, Err(Invalid::Unknown));
-            if let Ok(key) = existing_key
-                && request.is_met_by(&key)
-            {
+            let (existing_key, next_id) = self.claim_chosen(&request, chosen).await?;
+            if let Some(key) = existing_key {
                 return Ok(key);
-            }
-            if !is_id_unused && !chosen.may_replace {
-                let why = format!(
-                    "Another key has or had the id {}. `gossip-cdn apply` replaces it.",
-                    chosen.id
-                );
-                return Err(Error::Conflict("key-exists", why));
             }
             id = next_id;
             secret = chosen.secret.clone();
         }
 
-        // A random id must not be in the list, or no confirmation would ever match.
-        let name = request.chosen.as_ref().map(|chosen| chosen.id.clone());
-        let name = name.unwrap_or_else(|| format!("{:?}", request.name));
-        self.accept(
-            review,
-            Vec::from_iter(key_fact(&name, &request.scope).begins()),
-        )?;
+        self.accept(review, request.consequences())?;
 
         // The key records these two values, so that it ends when the network secret is replaced or
         // a node that knew it is expelled.
@@ -174,6 +168,38 @@ impl Service {
         let change = LedgerChange::Issue(Box::new(key.clone()));
         self.driver.change_ledger(change).await??;
         Ok(key)
+    }
+
+    /// Fails if [`Self::issue_key`] would refuse the request although its policies exist. Writes
+    /// nothing.
+    pub async fn check_issue(&self, review: &Review, request: &KeyRequest) -> Result<(), Error> {
+        self.check_key_request(request)?;
+        if let Some(chosen) = &request.chosen
+            && let (None, _) = self.claim_chosen(request, chosen).await?
+        {
+            self.check_chosen_secret(&chosen.id, &chosen.secret)?;
+        }
+        self.accept(review, request.consequences())
+    }
+
+    /// Returns the key that meets `request` already, if there is one, and the [`KeyId`] for a new
+    /// key with its `chosen` id. Fails if that id belongs to a key that may not be replaced.
+    async fn claim_chosen(
+        &self,
+        request: &KeyRequest,
+        chosen: &ChosenKey,
+    ) -> Result<(Option<IssuedKey>, KeyId), Error> {
+        let (existing_key, next_id) = self.look_up_chosen(&chosen.id).await?;
+        let is_id_unused = matches!(existing_key, Err(Invalid::Unknown));
+        let equal_key = existing_key.ok().filter(|key| request.is_met_by(key));
+        if equal_key.is_none() && !is_id_unused && !chosen.may_replace {
+            let why = format!(
+                "Another key has or had the id {}. `gossip-cdn apply` replaces it.",
+                chosen.id
+            );
+            return Err(Error::Conflict("key-exists", why));
+        }
+        Ok((equal_key, next_id))
     }
 
     /// Looks up a chosen id in the ledger. Returns the valid key that has this id, or why there is

@@ -22,8 +22,13 @@ const PAGE_SIZE: usize = 1000;
 
 impl Service {
     /// Stores the state of an import in the bucket's settings. When the import has ended, aborts
-    /// the multipart uploads that it has left unfinished.
-    pub async fn set_import(&self, bucket: &str, state: &ImportState) -> Result<(), Error> {
+    /// the multipart uploads that it has left unfinished. A dry run only checks the change.
+    pub async fn set_import(
+        &self,
+        bucket: &str,
+        state: &ImportState,
+        is_dry_run: bool,
+    ) -> Result<(), Error> {
         if !state.source.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Error::Invalid(
                 "bad-settings",
@@ -43,6 +48,10 @@ impl Service {
             });
             Ok(())
         };
+        if is_dry_run {
+            self.buckets.preview(bucket, store_state).await?;
+            return Ok(());
+        }
         self.buckets
             .configure(&Review::by_node(), bucket, store_state)
             .await?;

@@ -1,0 +1,157 @@
+//! Decides what the copy of a bucket's policy says, and describes how it differs from the original.
+//!
+//! MinIO applies the policy of a bucket only to requests without a key. A node applies it to all
+//! requests, as Amazon S3 does.
+
+use std::collections::BTreeSet;
+
+use gossip_cdn_model::grant::policy::{Action, Policy, each};
+use serde_json::{Value, json};
+
+use super::policies::add_what_minio_implies;
+use super::source::SourceBucket;
+
+/// The copy of a bucket's policy.
+#[derive(Default)]
+pub(super) struct CopiedPolicy {
+    /// Its text; empty if nothing is left of the policy.
+    pub(super) document: String,
+    /// Descriptions of what the original allows, and the copy does not.
+    pub(super) losses: Vec<String>,
+    /// Descriptions of other differences.
+    pub(super) warnings: Vec<&'static str>,
+}
+
+impl CopiedPolicy {
+    /// Copies the policy `text` of `source`. Unless the user `allows_public_writes`, the copy lets
+    /// everybody only read. The error says why a node cannot enforce the policy.
+    pub(super) fn of(
+        source: &SourceBucket<'_>,
+        text: &str,
+        allows_public_writes: bool,
+    ) -> Result<Self, String> {
+        let mut copied = Self {
+            document: text.to_owned(),
+            ..Self::default()
+        };
+        if source.is_minio {
+            copied.keep_minios_meaning()?;
+        }
+        if copied.document.is_empty() {
+            return Ok(copied);
+        }
+        let policy = Policy::of_bucket(source.name, &copied.document)?;
+
+        let mut public_actions = actions_for_everybody(text);
+        if policy.has_public_writes() && !allows_public_writes {
+            let reads = policy.without_public_writes();
+            copied.document = reads.as_ref().map_or("", Policy::text).to_owned();
+            let kept = actions_for_everybody(&copied.document);
+            let dropped =
+                Vec::from_iter(public_actions.extract_if(.., |name| !kept.contains(name)));
+            copied.losses.push(format!(
+                "that everybody may upload or delete ({}); to accept that, add --public-writes",
+                dropped.join(", ")
+            ));
+        }
+
+        // Another node has the same limits as this one.
+        public_actions.retain(|name| needs_key(name));
+        if !public_actions.is_empty() && !source.is_node {
+            copied.losses.push(format!(
+                "some of what its policy allows everybody ({}): without a key, a client can only \
+                 read, list, upload and delete",
+                Vec::from_iter(public_actions).join(", ")
+            ));
+        }
+        Ok(copied)
+    }
+
+    /// Rewrites a policy of MinIO, so that a node gives the verdicts that MinIO does.
+    fn keep_minios_meaning(&mut self) -> Result<(), String> {
+        let mut policy: Value =
+            serde_json::from_str(&self.document).map_err(|_| "it is not JSON".to_owned())?;
+        let mut statements = each(&policy["Statement"]).to_vec();
+        let written_count = statements.len();
+        statements.retain(is_for_everybody);
+        if statements.len() < written_count {
+            self.warnings.push(
+                "its policy has statements for named users, which MinIO ignores; they are left out",
+            );
+        }
+        if statements.is_empty() {
+            self.document.clear();
+            return Ok(());
+        }
+
+        // A Deny would lock out the applications, and must not cover fewer clients than an Allow.
+        // Without one, the condition would only make the policy hard to recognize.
+        let has_deny = statements.iter().any(|it| it["Effect"] == "Deny");
+        for statement in &mut statements {
+            add_what_minio_implies(statement);
+            if has_deny {
+                limit_to_strangers(statement)?;
+            }
+        }
+        if !has_deny {
+            self.warnings
+                .push("unlike at MinIO, every key may also do what its policy allows everybody");
+        }
+        policy["Statement"] = statements.into();
+        self.document = policy.to_string();
+        Ok(())
+    }
+}
+
+/// Returns whether the principals of a statement include everybody.
+fn is_for_everybody(statement: &Value) -> bool {
+    let principal = &statement["Principal"];
+    principal == "*" || each(&principal["AWS"]).iter().any(|name| name == "*")
+}
+
+/// Adds to a statement the condition that the request has no key.
+fn limit_to_strangers(statement: &mut Value) -> Result<(), String> {
+    let mut conditions = statement["Condition"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    let mut nulls = statement["Condition"]["Null"]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    if nulls
+        .insert("aws:username".to_owned(), json!("true"))
+        .is_some()
+    {
+        return Err("it has a Deny, and tests whether there is an aws:username".to_owned());
+    }
+    conditions.insert("Null".to_owned(), nulls.into());
+    statement["Condition"] = conditions.into();
+    Ok(())
+}
+
+/// Returns the actions that a policy allows everybody, as they are written. `NotAction` counts as
+/// `s3:*`.
+fn actions_for_everybody(policy: &str) -> BTreeSet<String> {
+    let policy: Value = serde_json::from_str(policy).unwrap_or_default();
+    let mut actions = BTreeSet::new();
+    for statement in each(&policy["Statement"]) {
+        if statement["Effect"] == "Allow" && is_for_everybody(statement) {
+            for action in each(&statement["Action"]) {
+                actions.insert(action.as_str().unwrap_or("s3:*").to_owned());
+            }
+        }
+    }
+    actions
+}
+
+/// Returns whether the action or the pattern `name` may cover something that a node allows no
+/// client without a key.
+fn needs_key(name: &str) -> bool {
+    match name.parse() {
+        // Such a client can abort the uploads that it has begun.
+        Ok(Action::AbortMultipartUpload) => false,
+        Ok(action) => !Action::is_for_strangers(action),
+        Err(_) => true,
+    }
+}
