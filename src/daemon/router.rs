@@ -107,6 +107,7 @@ async fn serve_api(
         )));
     }
 
+    audit::watch(request.request());
     let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else {
         let response = dispatch(guards, request, next).await?;
         audit::record(&response).await;

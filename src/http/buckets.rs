@@ -259,6 +259,9 @@ pub(crate) async fn make_bucket(
     if is_eventual {
         auth::check(&request, Action::Admin, Resource::Bucket(&name))?;
     }
+    if service.buckets.bucket(&name)?.is_none() {
+        audit_bucket(&request, &name);
+    }
     let is_new = service
         .buckets
         .make(&auth::review(&request), &name, |config| {
@@ -267,8 +270,6 @@ pub(crate) async fn make_bucket(
         .await?;
 
     let mut response = if is_new {
-        auth::audit(&request, request::Action::Admin);
-        request::note(&request, |details| details.object = Some(name.clone()));
         HttpResponse::Created()
     } else {
         HttpResponse::Ok()
@@ -347,12 +348,17 @@ pub(crate) async fn remove_bucket(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     if !query.dry_run {
-        auth::audit(&request, request::Action::Admin);
-        request::note(&request, |details| details.object = Some(name.clone()));
+        audit_bucket(&request, &name);
     }
     let review = auth::review_naming(&request, Naming::Settings);
     Box::pin(service.remove_bucket(&review, &name, query.dry_run)).await?;
     Ok(HttpResponse::NoContent().finish())
+}
+
+/// Marks the creation or the removal of a bucket for the audit log. Neither needs the admin right.
+fn audit_bucket(request: &HttpRequest, name: &str) {
+    auth::audit(request, request::Action::Admin);
+    request::note(request, |details| details.object = Some(name.to_owned()));
 }
 
 impl BucketChange {

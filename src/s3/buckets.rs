@@ -90,13 +90,20 @@ impl Call {
         });
     }
 
-    /// Marks the request as a change of the settings of `bucket`, whose consequences `review` has.
-    fn audit_settings(&self, bucket: &str, review: &Review) {
+    /// Marks a change of the object `key` for the audit log, as [`Self::audit`] does.
+    pub(super) fn audit_object(&self, bucket: &str, key: &str, change: String) {
+        self.audit(change);
+        note(&self.request.http, |details| {
+            details.object = Some(format!("{bucket}/{key}"));
+        });
+    }
+
+    /// Marks the request as a change of the settings of `bucket`. Call it before the change.
+    fn audit_settings(&self, bucket: &str) {
         note(&self.request.http, |details| {
             details.action = Some(request::Action::Admin);
             details.object = Some(bucket.to_owned());
         });
-        self.note_consequences(review);
     }
 
     /// Notes the consequences that `review` has accepted, for the audit trail and the response.
@@ -124,10 +131,11 @@ impl Call {
             return self.check_configure(assumed, infallible_change);
         }
         self.audit(summary);
+        self.audit_settings(bucket);
         let review = Review::unasked(&self.principal);
         let buckets = &self.service.buckets;
         let result = buckets.configure(&review, bucket, infallible_change).await;
-        self.audit_settings(bucket, &review);
+        self.note_consequences(&review);
         result?;
         Ok(empty())
     }
@@ -217,10 +225,13 @@ pub(super) async fn create_bucket(
         config.lock = has_locks.then(LockSettings::default);
         config.tags = tags.clone().unwrap_or_default();
     };
+    if call.service.buckets.bucket(name)?.is_none() {
+        call.audit_settings(name);
+    }
     let review = Review::unasked(&call.principal);
     let is_new = call.service.buckets.make(&review, name, initialize).await?;
     if is_new {
-        call.audit_settings(name, &review);
+        call.note_consequences(&review);
     } else {
         let config = call.bucket(name).await?.config;
         let lacks_public_access = is_public && !config.public_prefixes(name).contains("");
@@ -269,9 +280,10 @@ pub(super) async fn delete_bucket(
     call: &Call,
     input: dto::DeleteBucketInput,
 ) -> OperationResult<dto::DeleteBucketOutput> {
+    call.audit_settings(&input.bucket);
     let review = Review::unasked(&call.principal);
     let result = Box::pin(call.service.remove_bucket(&review, &input.bucket, false)).await;
-    call.audit_settings(&input.bucket, &review);
+    call.note_consequences(&review);
     result?;
     Ok(empty())
 }

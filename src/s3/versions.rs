@@ -464,7 +464,11 @@ pub(super) async fn put_object_legal_hold(
     let is_on = parse_legal_hold(status.as_ref().map_or("", |status| status.as_str()))?;
     let version = parse_version_id(&input.key, input.version_id.as_deref())?;
 
-    call.audit(format!("legal-hold={}", hold_status(is_on)));
+    call.audit_object(
+        &bucket.name,
+        &input.key,
+        format!("legal-hold={}", hold_status(is_on)),
+    );
     call.annotate(&bucket, &input.key, version, Annotation::LegalHold(is_on))
         .await
 }

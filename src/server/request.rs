@@ -20,6 +20,7 @@ mod response_body;
 pub mod reuse;
 pub mod tap;
 
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::rc::Rc;
 
@@ -113,6 +114,34 @@ pub struct Details {
     pub consequences: Vec<Consequence>,
     /// Those consequences as the client may see them.
     pub shown: Vec<Consequence>,
+    /// Called if the request is dropped with an `action`, because its client has left.
+    pub on_abandoned: Option<OnAbandoned>,
+}
+
+/// Gets the details of an action that has no response, but may have taken effect.
+pub struct OnAbandoned(pub Box<dyn FnOnce(&Details)>);
+
+impl fmt::Debug for OnAbandoned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("OnAbandoned")
+    }
+}
+
+impl Details {
+    /// Returns the id of the valid key that the request has, and the address of its client.
+    pub fn key_and_address(&self) -> (Option<&str>, IpAddr) {
+        (self.key.as_deref(), self.sender.address)
+    }
+}
+
+impl Drop for Details {
+    fn drop(&mut self) {
+        if self.action.is_some()
+            && let Some(OnAbandoned(report)) = self.on_abandoned.take()
+        {
+            report(self);
+        }
+    }
 }
 
 /// Applies `change` to the [`Details`] of a request.
@@ -254,10 +283,11 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
     if response.status().is_success() {
         consequences::add_headers(response.headers_mut(), &details.shown);
     }
-    finish_headers(&mut response, details.id);
+    finish_headers(&mut response, details.id.take());
+    let sent = std::mem::take(&mut details.sent);
     Ok(response.map_body(|_, body| ResponseBody {
         body,
-        sent: details.sent,
+        sent,
         tapped,
         request: in_request,
     }))
@@ -275,11 +305,10 @@ fn attach_details(request: &ServiceRequest, id: Option<String>) {
         previous: connection.map(|connection| connection.client.get()),
     };
 
-    request.extensions_mut().insert(Details {
-        id,
-        sender,
-        ..Details::default()
-    });
+    let mut details = Details::default();
+    details.id = id;
+    details.sender = sender;
+    request.extensions_mut().insert(details);
     identify(request.request(), Client::at(address), None);
 }
 

@@ -34,10 +34,14 @@ use parking_lot::Mutex;
 use self::batches::OpenBatch;
 pub use self::search::AuditQuery;
 use crate::auth::{Identity, Origin, Principal};
+use crate::blobs::Blobs;
 use crate::{Error, Service, Settings};
 
 /// How many bytes of changes one key may have in the trail: about 20,000 entries.
 const SHARE: u64 = 8 << 20;
+/// How many bytes of routine entries one actor may add at a node in a minute: about 100 entries.
+/// Further ones are only counted, so that no key can quickly push out those of the others.
+const ROUTINE_RATE: usize = 24 << 10;
 /// How many bytes of one section may wait to be saved.
 const MAX_WAITING: usize = 16 << 20;
 /// The most consequences in an entry.
@@ -62,6 +66,16 @@ struct TrailState {
     open: [tokio::sync::Mutex<OpenBatch>; 3],
     /// The bytes of each actor's changes at all nodes, as of the last upkeep, and here since then.
     shares: Mutex<BTreeMap<String, u64>>,
+    /// The routine entries of each actor since the last upkeep.
+    rates: Mutex<BTreeMap<String, RoutineRate>>,
+}
+
+/// What one actor has added to the routine entries in a minute.
+#[derive(Default)]
+struct RoutineRate {
+    bytes: usize,
+    /// How many entries were beyond [`ROUTINE_RATE`].
+    left_out: u64,
 }
 
 /// The lines of a section that are not in a batch yet.
@@ -83,6 +97,7 @@ impl Trail {
             waiting: Mutex::default(),
             open: Default::default(),
             shares: Mutex::default(),
+            rates: Mutex::default(),
         }))
     }
 
@@ -117,7 +132,8 @@ impl Trail {
             return Ok(());
         }
         let why = "This key has made so many changes in 90 days that the audit trail has no room \
-                   for more. It can still take access away. Use another key for other changes.";
+                   for more. It can still remove a grant, or add a Deny. Use another key for other \
+                   changes.";
         Err(Error::Quota("audit-full", why.to_owned()))
     }
 
@@ -130,8 +146,8 @@ impl Trail {
     }
 
     /// Queues an entry. A change beyond its actor's share goes to the routine entries. Returns the
-    /// section that has got it.
-    fn push(&self, mut section: Section, mut entry: AuditEntry) -> Section {
+    /// section that has got it, or `None` if it is only counted.
+    fn push(&self, mut section: Section, mut entry: AuditEntry) -> Option<Section> {
         entry.node.clone_from(&self.0.node);
         entry.consequences.truncate(MAX_CONSEQUENCES);
         let texts = entry.consequences.iter_mut().map(|it| &mut it.text);
@@ -140,6 +156,9 @@ impl Trail {
         }
         let line = serde_json::to_string(&entry).expect("an entry is JSON") + "\n";
 
+        if section == Section::Routine && !self.admit_routine(&entry.actor, line.len()) {
+            return None;
+        }
         if section == Section::Changes && self.is_full_for(&entry.actor) {
             section = Section::Routine;
         } else if section == Section::Changes {
@@ -152,24 +171,47 @@ impl Trail {
         } else {
             waiting.dropped += 1;
         }
-        section
+        Some(section)
+    }
+
+    /// Counts a routine entry of so many `bytes`, and returns whether it is within its actor's rate.
+    fn admit_routine(&self, actor: &str, bytes: usize) -> bool {
+        let mut rates = self.0.rates.lock();
+        let rate = rates.entry(actor.to_owned()).or_default();
+        if rate.bytes >= ROUTINE_RATE {
+            rate.left_out += 1;
+            return false;
+        }
+        rate.bytes += bytes;
+        true
+    }
+}
+
+impl Blobs {
+    /// Queues `entry` with the present time. Returns the section that has got it, if any.
+    fn queue_entry(&self, section: Section, mut entry: AuditEntry) -> Option<Section> {
+        if !self.trail.0.is_kept {
+            return None;
+        }
+        entry.time = rfc3339(self.driver.now());
+        self.trail.push(section, entry)
     }
 }
 
 impl Service {
-    /// Adds `entry` to a section of the trail, with the present time. Waits until a change of
-    /// settings is on this node's disk. If the disk fails, the entry is saved later.
-    pub async fn record(&self, section: Section, mut entry: AuditEntry) {
-        let trail = &self.blobs.trail;
-        if !trail.0.is_kept {
-            return;
+    /// Adds `entry` to a section of the trail. Waits until a change of settings is on this node's
+    /// disk. If the disk fails, the entry is saved later.
+    pub async fn record(&self, section: Section, entry: AuditEntry) {
+        if let Some(queued) = self.blobs.queue_entry(section, entry)
+            && section == Section::Changes
+        {
+            self.blobs.save_section(queued).await;
         }
-        entry.time = rfc3339(self.now());
-        let is_change = section == Section::Changes;
-        let section = trail.push(section, entry);
-        if is_change {
-            self.blobs.save_section(section).await;
-        }
+    }
+
+    /// Adds a change to the trail whose client has left, so that nobody waits for the disk.
+    pub fn record_abandoned(&self, entry: AuditEntry) {
+        self.blobs.queue_entry(Section::Changes, entry);
     }
 
     /// Records a change that the node has made by itself.

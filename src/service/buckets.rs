@@ -15,6 +15,7 @@
 
 mod config;
 mod import;
+mod incarnations;
 pub mod metadata;
 mod objects;
 pub mod versions;
@@ -579,6 +580,11 @@ impl Buckets {
         after: &BucketConfig,
         authors: Option<&Encrypted<Authors>>,
     ) -> Result<Option<Encrypted<Authors>>, Error> {
+        if let Some(policy) = &after.policy
+            && after.policy != before.policy
+        {
+            self.blobs.check_named_keys(policy)?;
+        }
         let owner = self.owner_settings()?;
         let encryption = &self.blobs.encryption;
         let consequences = changes_of_bucket(encryption, &owner, name, before, after);
@@ -614,7 +620,7 @@ impl Buckets {
             return Err(Error::BucketState(why.to_owned()));
         }
         let mut owner = self.owner_settings()?;
-        self.end_logs_of_removed(&mut owner)?;
+        self.forget_removed(&mut owner)?;
         access_logs::check_settings(&owner, name, &config)?;
         check_use(
             &self.blobs.authorizer,
@@ -687,7 +693,7 @@ impl Buckets {
             return Err(Denial::HasSettings.into());
         }
         let mut owner = self.owner_settings()?;
-        self.end_logs_of_removed(&mut owner)?;
+        self.forget_removed(&mut owner)?;
         access_logs::check_settings(&owner, &bucket.name, &defaults)
     }
 

@@ -27,7 +27,7 @@ use crate::{Error, Service};
 
 const MAX_WEBHOOKS: usize = 64;
 /// The most buckets that one webhook names.
-const MAX_BUCKETS: usize = 100;
+const MAX_BUCKETS: usize = 32;
 /// The maximum length of a URL, and of a token, in bytes.
 const MAX_TEXT: usize = 2048;
 /// How many events may wait by default: a few hundred megabytes on each node.

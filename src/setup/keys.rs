@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::identity::Identities;
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
@@ -21,6 +22,8 @@ pub(crate) struct ExistingKey {
     pub(crate) key: IssuedKey,
     /// Whether an expelled node knows the secret.
     pub(crate) is_exposed: bool,
+    /// The key that replaces it, if it was rotated.
+    pub(crate) successor: Option<KeyId>,
 }
 
 /// Returns the keys that are not revoked, by the ids that clients send. An open node has none.
@@ -31,9 +34,17 @@ pub(crate) async fn existing(service: &Service) -> Result<BTreeMap<String, Exist
     }
     service.await_ledger().await?;
     for (entry, validity) in service.issued_keys()? {
+        let successor = entry.rotation.map(|rotation| rotation.successor);
         let key = entry.key;
         let is_exposed = validity == Err(Invalid::Exposed);
-        keys.insert(key.public_id(), ExistingKey { key, is_exposed });
+        keys.insert(
+            key.public_id(),
+            ExistingKey {
+                key,
+                is_exposed,
+                successor,
+            },
+        );
     }
     Ok(keys)
 }
@@ -158,7 +169,19 @@ impl Plan<'_> {
         (entry.may, entry.policies) = split_scope(&request.scope);
 
         // A key is exposed if an expelled node knows its secret.
-        if let Some(ExistingKey { key, is_exposed }) = existing {
+        if let Some(ExistingKey {
+            key,
+            is_exposed,
+            successor,
+        }) = existing
+        {
+            if let Some(successor) = successor
+                && entry.secret.as_ref() == Some(&key.secret)
+            {
+                return Err(invalid(format!(
+                    "It was rotated. Name its successor {successor} instead, without a secret."
+                )));
+            }
             if is_exposed && entry.secret.as_ref() == Some(&key.secret) {
                 return Err(invalid(
                     "An expelled node knows this secret. Choose a new one.",

@@ -84,7 +84,7 @@ pub async fn export(service: &Service) -> Result<Setup, Error> {
             .insert(bucket.name, buckets::describe(&bucket.config));
     }
     for (id, existing) in keys::existing(service).await? {
-        if !existing.is_exposed {
+        if !existing.is_exposed && existing.successor.is_none() {
             setup.keys.insert(id, keys::describe(&existing.key));
         }
     }

@@ -243,7 +243,7 @@ impl Traffic {
         if let Ok(settings) = service.owner_settings() {
             // In this order, an ended log is never without its incarnation.
             *self.logs.settings.write() = settings.access_logs;
-            *self.logs.buckets.write() = settings.logged_buckets;
+            *self.logs.buckets.write() = settings.incarnations;
         }
     }
 

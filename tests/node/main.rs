@@ -23,6 +23,7 @@ mod monitoring;
 #[cfg(feature = "outside-tests")]
 mod outside;
 mod replication;
+mod review;
 mod sites;
 mod storage;
 mod world;

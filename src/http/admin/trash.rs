@@ -9,6 +9,7 @@ use gossip_cdn_schema::trash::{
     EmptiedResponse, TrashPage, TrashRestoreRequest, TrashRestoreResponse, TrashSettings,
 };
 use gossip_cdn_server::content_policy::ContentPolicy;
+use gossip_cdn_server::request::note;
 use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_service::Service;
 use serde::Deserialize;
@@ -237,6 +238,8 @@ pub(crate) async fn empty_trash(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let path = query.path.parse()?;
+    let object = query.path.trim_matches('/').to_owned();
+    note(&request, |details| details.object = Some(object));
     Ok(uncached_json(
         Box::pin(service.empty_trash(&principal(&request), &path)).await?,
     ))

@@ -8,6 +8,8 @@ use crate::time::WallTime;
 
 /// The longest name of an author, in bytes of JSON.
 pub const MAX_AUTHOR: usize = 104;
+/// How many of the first issuers in a chain of keys are remembered.
+const MAX_ISSUERS: usize = 8;
 
 /// The key or the person who has created or last changed something.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -17,6 +19,10 @@ pub struct Author {
     pub by: String,
     /// When that happened.
     pub at: WallTime,
+    /// If that is an issued key: hashes of the names of those who have issued it and each other,
+    /// the earliest first. They stay known when those keys are revoked.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    issuers: Vec<u32>,
 }
 
 /// The authors of the grants in one record of settings, each with the fingerprints of their grants.
@@ -28,20 +34,38 @@ impl SecretField for Authors {
 }
 
 impl Author {
-    /// Creates an author. A name beyond [`MAX_AUTHOR`] loses its end.
-    pub fn new(mut by: String, at: WallTime) -> Self {
+    /// Creates an author. A name beyond [`MAX_AUTHOR`] loses its end. `issuer` is the author of
+    /// the key `by`.
+    pub fn new(mut by: String, at: WallTime, issuer: Option<&Self>) -> Self {
+        let mut issuers = Vec::new();
+        if let Some(issuer) = issuer {
+            issuers.extend(&issuer.issuers);
+            issuers.push(hash_of(&issuer.by));
+            issuers.truncate(MAX_ISSUERS);
+        }
         by.truncate(by.floor_char_boundary(MAX_AUTHOR));
-        let mut author = Self { by, at };
+        let mut author = Self { by, at, issuers };
         while !author.is_well_formed() {
             author.by.pop();
         }
         author
     }
 
-    /// Returns whether the name is within [`MAX_AUTHOR`].
-    pub fn is_well_formed(&self) -> bool {
-        json::size(&self.by) <= MAX_AUTHOR
+    /// Returns whether this author is `name`, or a key that `name` has issued, perhaps through
+    /// other keys.
+    pub fn descends_from(&self, name: &str) -> bool {
+        self.by == name || self.issuers.contains(&hash_of(name))
     }
+
+    /// Returns whether the name and the issuers are within their limits.
+    pub fn is_well_formed(&self) -> bool {
+        json::size(&self.by) <= MAX_AUTHOR && self.issuers.len() <= MAX_ISSUERS
+    }
+}
+
+fn hash_of(name: &str) -> u32 {
+    let [a, b, c, d, ..] = *blake3::hash(name.as_bytes()).as_bytes();
+    u32::from_be_bytes([a, b, c, d])
 }
 
 impl Authors {

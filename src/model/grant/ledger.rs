@@ -284,11 +284,11 @@ impl Ledger {
     }
 
     /// Checks that the next key with `chosen_id` may have `secret`. A secret that was revoked or
-    /// replaced is refused, but a key may always keep its present secret.
+    /// replaced is refused, but a key that was not rotated may keep its present secret.
     pub fn check_secret(&self, chosen_id: &str, secret: &Secret) -> Result<(), LedgerError> {
         let is_present_secret = self
             .find(chosen_id)
-            .is_ok_and(|entry| entry.key.secret == *secret);
+            .is_ok_and(|entry| entry.key.secret == *secret && entry.rotation.is_none());
         if !is_present_secret && self.ended_secrets.contains_key(&secret_hash(secret)) {
             return Err(LedgerError::EndedSecret);
         }
@@ -435,6 +435,10 @@ impl Ledger {
             successor: successor.id,
         });
         self.issue(successor, now)?;
+        if entry.key.chosen_id.is_some() {
+            self.ended_secrets
+                .insert(secret_hash(&entry.key.secret), now);
+        }
         self.keys.insert(id, entry);
         Ok(())
     }
@@ -515,7 +519,13 @@ impl Ledger {
     /// Adds `bytes` to what the access key `id` has uploaded to the node `me`. Fails if they exceed
     /// the key's upload limit, or if too many other nodes already have a counter for this key.
     fn charge(&mut self, id: KeyId, me: NodeId, bytes: u64) -> Result<(), LedgerError> {
-        let entry = self.keys.get_mut(&id).ok_or(LedgerError::Unknown)?;
+        // A rotated key shares the quota of its successor.
+        let payer = self
+            .lineage(id)
+            .take_while(|id| self.keys.contains_key(id))
+            .last();
+        let entry = payer.and_then(|payer| self.keys.get_mut(&payer));
+        let entry = entry.ok_or(LedgerError::Unknown)?;
         if let Some(left) = entry.bytes_left()
             && left < bytes
         {
@@ -598,15 +608,7 @@ mod tests {
         Ledger {
             keys: keys
                 .into_iter()
-                .map(|key| {
-                    (
-                        key.id,
-                        LedgerEntry {
-                            key,
-                            used: BTreeMap::new(),
-                        },
-                    )
-                })
+                .map(|key| (key.id, LedgerEntry::new(key)))
                 .collect(),
             ..Ledger::default()
         }
@@ -637,8 +639,8 @@ mod tests {
             (
                 KeyId(id),
                 LedgerEntry {
-                    key: IssuedKey { name, ..key(id, 9) },
                     used,
+                    ..LedgerEntry::new(IssuedKey { name, ..key(id, 9) })
                 },
             )
         });
@@ -793,9 +795,48 @@ mod tests {
     }
 
     #[test]
+    fn a_merge_undoes_no_rotation_and_an_invitation_ends_with_its_creator_in_either_order() {
+        let base = of_keys([key(1, u64::MAX)]);
+        let changed = |changes: Vec<LedgerChange>| {
+            let mut ledger = base.clone();
+            for change in changes {
+                ledger.apply(change, node(0), WallTime(0)).unwrap();
+            }
+            ledger
+        };
+        let invitation = IssuedInvitation {
+            creator: KeyId(7),
+            author: Author::new("admin".to_owned(), WallTime(0), None),
+            until: WallTime(9),
+            nodes: 1,
+            guest: None,
+        };
+        let one = changed(vec![
+            LedgerChange::Rotate(KeyId(1), WallTime(5), Box::new(key(2, u64::MAX))),
+            LedgerChange::Invite(KeyId(8), Box::new(invitation)),
+        ]);
+        let other = changed(vec![
+            LedgerChange::Use(KeyId(1), WallTime(3)),
+            LedgerChange::RevokeAlias(KeyId(7)),
+        ]);
+
+        for (mut merged, second) in [(one.clone(), other.clone()), (other, one)] {
+            merged.merge(second);
+            let entry = merged.entry(KeyId(1)).unwrap();
+            assert_eq!(entry.until(), WallTime(5));
+            assert_eq!(entry.last_used, Some(WallTime(3)));
+            assert_eq!(merged.heir(KeyId(1)), KeyId(2));
+            assert!(merged.is_revoked(KeyId(8), WallTime(9)));
+        }
+    }
+
+    #[test]
     fn the_largest_ledger_fits_into_one_message() {
         let permission = format!("{:a<1$}/", "read:photos/", MAX_SCOPE / MAX_PERMISSIONS - 1);
-        let author = Author::new("a".repeat(1000), NEVER);
+        let mut author = Author::new("a".repeat(1000), NEVER, None);
+        for _ in 0..100 {
+            author = Author::new("a".repeat(1000), NEVER, Some(&author));
+        }
         let largest = IssuedKey {
             secret: Secret::new("a".repeat(crate::grant::MAX_SECRET)),
             chosen_id: Some("a".repeat(MAX_NAME)),

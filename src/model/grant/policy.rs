@@ -265,6 +265,15 @@ impl Policy {
         Self::of_written(&kept)
     }
 
+    /// Returns the ids of the keys that this policy of a bucket names.
+    pub fn named_keys(&self) -> impl Iterator<Item = &str> {
+        let parties = self.statements.iter().flat_map(|it| &it.parties);
+        parties.filter_map(|party| match party {
+            Party::User(id) => Some(id.as_str()),
+            Party::Everybody | Party::Role(_) => None,
+        })
+    }
+
     /// Returns whether any statement denies.
     pub fn has_deny(&self) -> bool {
         let mut statements = self.statements.iter();

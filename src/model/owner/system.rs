@@ -76,9 +76,10 @@ pub struct OwnerSettings {
     /// The access logs, by the names of their sites and buckets.
     #[serde(skip_serializing_if = "is_default")]
     pub access_logs: BTreeMap<String, AccessLog>,
-    /// The incarnation of the bucket that each access log is about. The log ends with it.
+    /// The incarnation of each bucket that has an access log, or that a webhook names. Both end
+    /// with it.
     #[serde(skip_serializing_if = "is_default")]
-    pub logged_buckets: BTreeMap<String, Incarnation>,
+    pub incarnations: BTreeMap<String, Incarnation>,
     /// Who has made the grants in these settings.
     #[serde(skip_serializing_if = "is_default")]
     pub authors: Option<Encrypted<Authors>>,
@@ -191,9 +192,7 @@ impl OwnerSettings {
             merged.domains.extend(settings.domains.clone());
             merged.withheld.extend(&settings.withheld);
             merged.access_logs.extend(settings.access_logs.clone());
-            merged
-                .logged_buckets
-                .extend(settings.logged_buckets.clone());
+            merged.incarnations.extend(settings.incarnations.clone());
             merged.authors = settings.authors.clone().or(merged.authors);
             merged.last_backup = settings.last_backup.or(merged.last_backup);
             // `applied` lists setup files, the latest last. Move this version's files to its end.

@@ -273,7 +273,11 @@ pub(crate) async fn put_object_acl(
         return Ok(empty());
     }
 
-    call.audit(format!("public={}", acl == Acl::PublicRead));
+    call.audit_object(
+        &bucket.name,
+        key,
+        format!("public={}", acl == Acl::PublicRead),
+    );
     call.annotate(&bucket, key, named_id, Annotation::Acl(acl))
         .await
 }

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream;
 use gossip_cdn_protocol::Store as _;
-use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::layout::capacity;
 use gossip_cdn_protocol::model::object::{Acl, Object, check_place};
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, RULE_PREFIX};
@@ -25,7 +24,7 @@ use gossip_cdn_store::KeyQuery;
 
 use crate::auth::Principal;
 use crate::blobs::{Arrived, Shape, WriteOptions};
-use crate::buckets::{BucketConfig, Buckets, RequiredBucket};
+use crate::buckets::{BucketConfig, RequiredBucket};
 use crate::consequences::{Review, compare};
 use crate::{Error, Service};
 
@@ -241,36 +240,6 @@ impl Service {
             .put(arrived, options, RequiredBucket::Existing)
             .await?;
         Ok(())
-    }
-}
-
-impl Buckets {
-    /// Takes the access logs out of `settings` whose buckets were removed.
-    pub(crate) fn end_logs_of_removed(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
-        for (name, incarnation) in settings.logged_buckets.clone() {
-            if !self.is_incarnation(&name, incarnation)? {
-                settings.access_logs.remove(&name);
-                settings.logged_buckets.remove(&name);
-            }
-        }
-        Ok(())
-    }
-
-    /// Notes in `settings` the incarnation of the bucket of each access log.
-    pub(crate) fn bind_logs(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
-        settings.logged_buckets.clear();
-        for name in settings.access_logs.keys() {
-            if let Some(incarnation) = self.bucket(name)?.and_then(|bucket| bucket.incarnation) {
-                settings.logged_buckets.insert(name.clone(), incarnation);
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns whether the bucket `name` is still that incarnation.
-    pub fn is_incarnation(&self, name: &str, incarnation: Incarnation) -> Result<bool, Error> {
-        let bucket = self.bucket(name)?;
-        Ok(bucket.is_some_and(|bucket| bucket.incarnation == Some(incarnation)))
     }
 }
 

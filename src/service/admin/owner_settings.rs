@@ -16,7 +16,7 @@ impl Service {
     /// Reads the owner's settings from the local store, without a barrier.
     pub fn owner_settings(&self) -> Result<OwnerSettings, Error> {
         let mut settings = self.buckets.owner_settings()?;
-        self.buckets.end_logs_of_removed(&mut settings)?;
+        self.buckets.forget_removed(&mut settings)?;
         Ok(settings)
     }
 
@@ -32,10 +32,10 @@ impl Service {
         let blob = OwnerSettings::blob(self.buckets.owner);
         self.change_system_record(blob, |record| {
             let mut settings = OwnerSettings::of(record);
-            self.buckets.end_logs_of_removed(&mut settings)?;
+            self.buckets.forget_removed(&mut settings)?;
             let before = self.encryption.facts_of_owner(&settings);
             let result = change(&mut settings)?;
-            self.buckets.bind_logs(&mut settings)?;
+            self.buckets.note_incarnations(&mut settings)?;
 
             let after = self.encryption.facts_of_owner(&settings);
             self.accept(review, compare(&before, &after))?;

@@ -3,17 +3,49 @@
 use gossip_cdn_protocol::io::{Write, Written};
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::object::edit::EditKind;
-use gossip_cdn_schema::time::rfc3339;
 
 use super::{AuditEntry, Section};
 use crate::Error;
 use crate::auth::{Origin, Principal};
 use crate::blobs::Blobs;
 
+/// A delete whose result is not known yet. If this is dropped, because the client has left, the
+/// trail gets the delete as undecided.
+pub(crate) struct PendingDelete<'a> {
+    blobs: &'a Blobs,
+    entry: Option<Box<AuditEntry>>,
+}
+
+impl PendingDelete<'_> {
+    /// Records the delete, unless its `result` shows that it has changed nothing.
+    pub(crate) fn finish(mut self, result: &Result<Written, Error>) {
+        match (result, &mut self.entry) {
+            (Ok(written), Some(entry)) if !written.is_repeat => entry.result = "done".to_owned(),
+            (Err(Error::Undecided | Error::Unreplicated), _) => {}
+            _ => self.entry = None,
+        }
+    }
+}
+
+impl Drop for PendingDelete<'_> {
+    fn drop(&mut self) {
+        if let Some(entry) = self.entry.take() {
+            self.blobs.queue_entry(Section::Deletes, *entry);
+        }
+    }
+}
+
 impl Blobs {
-    /// Returns the entry for `write` if it deletes a file or a version. Call it before the write,
+    /// Begins to record `write`, if it deletes a file or a version. Call it before the write,
     /// because a tombstone does not have the key of its object.
-    pub(crate) fn entry_for(&self, author: &Principal, write: &Write) -> Option<AuditEntry> {
+    pub(crate) fn watch_delete(&self, author: &Principal, write: &Write) -> PendingDelete<'_> {
+        PendingDelete {
+            blobs: self,
+            entry: self.entry_for(author, write).map(Box::new),
+        }
+    }
+
+    fn entry_for(&self, author: &Principal, write: &Write) -> Option<AuditEntry> {
         if !self.trail.0.is_kept {
             return None;
         }
@@ -43,6 +75,7 @@ impl Blobs {
         };
 
         entry.actor = self.trail.name_of(author);
+        entry.result = "undecided".to_owned();
         match &author.origin {
             Origin::Node => {}
             Origin::Client(address) => entry.address = Some(*address),
@@ -71,17 +104,5 @@ impl Blobs {
             object,
             ..AuditEntry::default()
         })
-    }
-
-    /// Queues the `entry` of a delete, unless the delete has certainly changed nothing.
-    pub(crate) fn record_delete(&self, mut entry: AuditEntry, result: &Result<Written, Error>) {
-        entry.result = match result {
-            Ok(written) if written.is_repeat => return,
-            Ok(_) => "done".to_owned(),
-            Err(Error::Undecided | Error::Unreplicated) => "undecided".to_owned(),
-            Err(_) => return,
-        };
-        entry.time = rfc3339(self.driver.now());
-        self.trail.push(Section::Deletes, entry);
     }
 }

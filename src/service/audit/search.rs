@@ -2,11 +2,13 @@
 
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::owner::audit::AuditBatch;
 use gossip_cdn_schema::access::review::AuditResponse;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::batches::entries_of;
-use super::{AuditEntry, Section};
+use super::upkeep::bound_of;
+use super::{AuditEntry, NODE, Section};
 use crate::{Error, Service};
 
 /// Which entries to find. A gap matches any path and key.
@@ -40,6 +42,31 @@ impl AuditQuery {
     }
 }
 
+/// Returns a gap for each section that is about full, at the time of its oldest batch. `batches`
+/// has the latest first.
+fn gaps_before(batches: &[AuditBatch]) -> Vec<AuditEntry> {
+    let mut gaps = Vec::new();
+    for (section, what) in [
+        (Section::Deletes, "deletes"),
+        (Section::Routine, "sign-ins and links"),
+    ] {
+        let mut own = batches.iter().filter(|batch| batch.section == section);
+        let bytes: u64 = own.clone().map(|batch| u64::from(batch.bytes)).sum();
+        if bytes > bound_of(section) / 10 * 9
+            && let Some(oldest) = own.next_back()
+        {
+            gaps.push(AuditEntry {
+                time: rfc3339(oldest.last),
+                actor: NODE.to_owned(),
+                action: "gap".to_owned(),
+                detail: format!("Later entries may have pushed out the {what} before this time."),
+                ..AuditEntry::default()
+            });
+        }
+    }
+    gaps
+}
+
 impl Service {
     /// Returns the latest entries that match `query`. Those of other nodes arrive within seconds.
     pub async fn search_trail(&self, query: AuditQuery) -> Result<AuditResponse, Error> {
@@ -52,7 +79,8 @@ impl Service {
         let search = move || {
             // These texts sort like the times that they stand for.
             let period = rfc3339(query.since)..rfc3339(query.until);
-            let mut latest_first: Vec<AuditEntry> = Vec::new();
+            let mut latest_first = gaps_before(&batches);
+            latest_first.retain(|gap| period.contains(&gap.time));
             let mut unreadable = 0;
             for batch in batches.iter().filter(|batch| batch.last >= query.since) {
                 let last_needed = latest_first.get(query.limit);

@@ -11,11 +11,12 @@ use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::object::lock::DAY;
 use gossip_cdn_protocol::model::owner::audit::AuditBatch;
+use gossip_cdn_schema::time::rfc3339;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
-use super::Section;
 use super::batches::entries_of;
+use super::{AuditEntry, Section};
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;
 use crate::{Error, Service};
@@ -33,7 +34,7 @@ const KEPT: u64 = 90 * DAY;
 type Counted = BTreeMap<Uuid, (u32, BTreeMap<String, u64>)>;
 
 /// Returns how many bytes of lines a section keeps. The shares of the keys bound the changes.
-fn bound_of(section: Section) -> u64 {
+pub(super) fn bound_of(section: Section) -> u64 {
     match section {
         Section::Changes => u64::MAX,
         // About a million deletes, which take a tenth of that on the disk.
@@ -67,6 +68,7 @@ impl Service {
             self.save_uses_of_keys().await;
             if Instant::now() >= next_upkeep {
                 next_upkeep = Instant::now() + UPKEEP_INTERVAL;
+                self.record_left_out();
                 if let Err(error) = self.tidy_trail(&mut counted).await {
                     let (_, _, why) = error.describe();
                     tracing::debug!("cannot tidy the audit trail; trying again later: {why}");
@@ -78,10 +80,25 @@ impl Service {
     /// Saves the last entries of a node that stops. The next start then records no gap.
     pub async fn close_trail(&self, folder: &Path) {
         self.record_dropped().await;
+        self.record_left_out();
         self.save_uses_of_keys().await;
         if self.save_trail().await {
             // If the file stays, the trail merely shows a gap where there is none.
             fs::remove_file(folder.join(RUNNING)).ok();
+        }
+    }
+
+    /// Says for each actor how many routine entries were beyond its rate, and begins a new minute.
+    fn record_left_out(&self) {
+        let rates = mem::take(&mut *self.blobs.trail.0.rates.lock());
+        for (actor, rate) in rates.into_iter().filter(|(_, rate)| rate.left_out > 0) {
+            let entry = AuditEntry {
+                actor,
+                action: format!("{} more routine requests in a minute", rate.left_out),
+                result: "not listed".to_owned(),
+                ..AuditEntry::default()
+            };
+            self.blobs.queue_entry(Section::Routine, entry);
         }
     }
 
@@ -94,6 +111,16 @@ impl Service {
             let why = format!("The node could not save {dropped} entries in time.");
             self.record_gap(why).await;
         }
+    }
+
+    /// Returns the id of the root key, and since when this node has its secret. A new secret gets a
+    /// new share, because a thief may have filled the old one.
+    fn root_key_since(&self) -> Result<Option<(String, String)>, Error> {
+        let access = self.driver.access()?;
+        let alias = self.settings.link_aliases.root;
+        let root = alias.and_then(|alias| access.ledger().root_alias(alias));
+        let id = self.blobs.trail.0.root_key.clone();
+        Ok(id.zip(root.map(|root| rfc3339(root.since))))
     }
 
     /// Removes the batches that are too old or beyond their bound, and counts the others. Any node
@@ -109,6 +136,7 @@ impl Service {
 
         let keyring = self.encryption.keyring()?;
         let owner = self.buckets.owner;
+        let root = self.root_key_since()?;
         let mut earlier = mem::take(counted);
         let count = move || {
             let mut counted = Counted::new();
@@ -118,7 +146,12 @@ impl Service {
                 let count = || {
                     let mut shares = BTreeMap::new();
                     for (entry, bytes) in entries_of(batch, owner, &keyring).unwrap_or_default() {
-                        *shares.entry(entry.actor).or_default() += bytes as u64;
+                        let is_of_old_root_key = |(id, since): &(String, String)| {
+                            entry.actor == *id && entry.time < *since
+                        };
+                        if !root.as_ref().is_some_and(is_of_old_root_key) {
+                            *shares.entry(entry.actor).or_default() += bytes as u64;
+                        }
                     }
                     (batch.bytes, shares)
                 };

@@ -41,7 +41,7 @@ const INHERITED: &str = "inherited";
 #[derive(Debug, Clone, Default)]
 pub struct LinkAliases {
     pub(super) admin: Option<KeyId>,
-    pub(super) root: Option<KeyId>,
+    pub(crate) root: Option<KeyId>,
     /// The content of the file, for backups.
     pub(crate) stored: String,
 }
@@ -231,7 +231,7 @@ fn is_revoked(driver: &Handle, alias: KeyId) -> bool {
 
 /// Tells the owner's other nodes for which root key `alias` stands, unless the ledger has that.
 async fn register(driver: &Handle, alias: KeyId, key: &RootKey) -> Result<(), Error> {
-    if driver.access()?.ledger().has_root_alias(alias) {
+    if driver.access()?.ledger().root_alias(alias).is_some() {
         return Ok(());
     }
     let text = format!("{}:{}", key.id, key.secret.reveal());

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, LedgerError};
+use gossip_cdn_protocol::model::grant::policy::Policy;
 use gossip_cdn_protocol::model::grant::{IssuedKey, KeyId};
 use parking_lot::RwLock;
 
 use super::keys::{random_key_id, random_secret};
+use crate::blobs::Blobs;
 use crate::consequences::{Review, key_fact};
 use crate::{Error, Service};
 
@@ -17,6 +19,25 @@ const HOUR: u64 = 3600 * 1000;
 /// The hour in which each issued key was last used at this node.
 #[derive(Debug, Default)]
 pub(super) struct KeyUses(RwLock<BTreeMap<KeyId, WallTime>>);
+
+impl Blobs {
+    /// Refuses a policy that names a key by an id under which policies do not know it. Its
+    /// statement would have no effect.
+    pub(crate) fn check_named_keys(&self, policy: &Policy) -> Result<(), Error> {
+        let access = self.driver.access()?;
+        for id in policy.named_keys() {
+            if let Ok(entry) = access.ledger().find(id)
+                && let Some(name) = &entry.key.inherited_name
+            {
+                return Err(Error::BucketState(format!(
+                    "The key {id} is a successor of {name}, and has that name in policies. Write \
+                     {name} instead."
+                )));
+            }
+        }
+        Ok(())
+    }
+}
 
 impl Service {
     /// Issues a successor of the key `public_id`, and lets that key expire in `overlap` seconds.

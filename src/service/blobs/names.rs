@@ -114,11 +114,9 @@ impl Blobs {
             encryption.encrypt_change(blob, &mut write.change)?;
             encryption.add_keyed_tags(blob, &mut write.condition)?;
         }
-        let deletion = self.entry_for(author, &write).map(Box::new);
+        let deletion = self.watch_delete(author, &write);
         let result = self.write_named(author, write, generation).await;
-        if let Some(entry) = deletion {
-            self.record_delete(*entry, &result);
-        }
+        deletion.finish(&result);
         let mut written = match (result, blob) {
             (Err(error), Some(blob)) => return Err(encryption.decrypt_error(blob, error)),
             (result, _) => result?,

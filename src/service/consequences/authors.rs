@@ -4,7 +4,7 @@ use gossip_cdn_protocol::BlobId;
 use gossip_cdn_protocol::model::encryption::Encrypted;
 use gossip_cdn_protocol::model::grant::author::{Author, Authors};
 
-use super::{Fact, Kind};
+use super::{Fact, Kind, Topic};
 use crate::auth::Principal;
 use crate::blobs::Blobs;
 
@@ -12,6 +12,20 @@ impl Fact {
     /// Returns whether this fact gives or deletes something. Only such a fact has an author.
     pub(super) fn is_active(&self) -> bool {
         matches!(self.kind, Kind::Grant | Kind::Deletion)
+    }
+
+    /// Returns whether this restriction may apply to something that `grant` gives.
+    fn restricts(&self, grant: &Self) -> bool {
+        let topics: &[Topic] = match self.topic {
+            Topic::Guard => &[Topic::Site, Topic::SiteName],
+            _ => &[Topic::Public, Topic::BucketPolicy, Topic::Policy],
+        };
+        topics.contains(&grant.topic) && grant.overlaps(&self.path)
+    }
+
+    /// Returns whether some path begins both with that of this fact and with `path`.
+    pub(super) fn overlaps(&self, path: &str) -> bool {
+        self.path.starts_with(path) || path.starts_with(&self.path)
     }
 
     /// Returns the number under which [`Authors`] know this fact.
@@ -24,7 +38,8 @@ impl Fact {
 impl Blobs {
     /// Returns `principal` as the author of something that is made now.
     pub(crate) fn author(&self, principal: &Principal) -> Author {
-        Author::new(self.trail.name_of(principal), self.driver.now())
+        let issuer = principal.issued_key().and_then(|key| key.author.as_ref());
+        Author::new(self.trail.name_of(principal), self.driver.now(), issuer)
     }
 
     /// Decrypts the authors in the record `blob`. Without its key, they are unknown.
@@ -53,10 +68,15 @@ impl Blobs {
         }
         let earlier = self.open_authors(blob, stored);
         let latest = self.author(principal);
+        // Whoever lifts a restriction has widened the grants below it.
+        let is_lifted = |fact: &&Fact| fact.kind == Kind::Restriction && !after.contains(fact);
+        let lifted = Vec::from_iter(before.iter().filter(is_lifted));
+
         let mut authors = Authors::default();
         for fact in after.iter().filter(|fact| fact.is_active()) {
             let fingerprint = fact.fingerprint();
-            if !before.contains(fact) {
+            let is_widened = lifted.iter().any(|restriction| restriction.restricts(fact));
+            if is_widened || !before.contains(fact) {
                 authors.insert(fingerprint, &latest);
             } else if let Some(author) = earlier.of(fingerprint) {
                 authors.insert(fingerprint, author);

@@ -104,11 +104,11 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
         (is_listable, "public lists of the public files in"),
         (
             allows_public_uploads,
-            "uploaders the right to publish their files in",
+            "the right of uploaders to publish their files in",
         ),
         (
             ignores_acls,
-            "the bucket's own access to new files with a private ACL in",
+            "ordinary access to later uploads with a private ACL in",
         ),
     ] {
         if *is_set {

@@ -1,8 +1,6 @@
 //! Lists who can reach what, and by which grant. The caller has checked that the client may manage
 //! access.
 
-use std::collections::BTreeSet;
-
 use gossip_cdn_protocol::model::encryption::Encrypted;
 use gossip_cdn_protocol::model::grant::author::{Author, Authors};
 use gossip_cdn_protocol::model::grant::identity::Identities;
@@ -55,8 +53,7 @@ impl Service {
         let mut grants = self.grants_in_settings()?;
         grants.extend(self.credential_grants().await?);
         if let Some(creator) = &query.created_by {
-            let creators = with_descendants(creator, &grants);
-            let is_theirs = |author: &Author| creators.contains(&author.by);
+            let is_theirs = |author: &Author| author.descends_from(creator);
             grants.retain(|grant| grant.author.as_ref().is_some_and(is_theirs));
         }
         if query.includes_files {
@@ -202,10 +199,7 @@ impl Service {
             Topic::Role => format!("role/{}", fact.name),
             // An invited node stores the data of all buckets.
             Topic::Invitation => return Ok(true),
-            _ => {
-                let overlaps = fact.path.starts_with(path) || path.starts_with(&fact.path);
-                return Ok(overlaps && !fact.path.is_empty());
-            }
+            _ => return Ok(fact.overlaps(path) && !fact.path.is_empty()),
         };
         for action in [
             Action::GetObject,
@@ -222,22 +216,5 @@ impl Service {
             }
         }
         Ok(false)
-    }
-}
-
-/// Returns `creator`, the keys that it has issued, those that they have issued, and so on.
-fn with_descendants(creator: &str, grants: &[Grant]) -> BTreeSet<String> {
-    let mut creators = BTreeSet::from([creator.to_owned()]);
-    loop {
-        let known = creators.len();
-        for Grant { fact, author } in grants {
-            let is_theirs = author.as_ref().is_some_and(|it| creators.contains(&it.by));
-            if fact.topic == Topic::Key && is_theirs {
-                creators.insert(fact.name.clone());
-            }
-        }
-        if creators.len() == known {
-            return creators;
-        }
     }
 }

@@ -20,13 +20,13 @@ impl Encryption {
             // These only choose among the nodes, or are the nodes' own bookkeeping.
             withheld: _,
             applied: _,
-            logged_buckets: _,
+            incarnations: _,
             authors: _,
             last_backup: _,
         } = settings;
         let mut facts = Vec::new();
         for (name, webhook) in webhooks {
-            facts.push(self.webhook_fact(name, webhook));
+            facts.extend(self.webhook_facts(name, webhook));
         }
         for (name, log) in access_logs {
             facts.push(access_log_fact(name, log));
@@ -51,7 +51,7 @@ impl Encryption {
         facts
     }
 
-    fn webhook_fact(&self, name: &str, webhook: &Webhook) -> Fact {
+    fn webhook_facts(&self, name: &str, webhook: &Webhook) -> Vec<Fact> {
         let Webhook {
             buckets,
             endpoint: _,
@@ -59,10 +59,17 @@ impl Encryption {
             dropped: _,
             error: _,
         } = webhook;
-        let url = self.open_endpoint(webhook).map(|endpoint| endpoint.url);
-        let server = url.as_deref().map_or("a server".to_owned(), server_of);
+        let endpoint = self.open_endpoint(webhook).ok();
+        let server = endpoint.as_ref().map(|endpoint| server_of(&endpoint.url));
+        let server = server.unwrap_or("a server".to_owned());
         let text = format!("the webhook {name}, which posts events to {server}");
-        Fact::new(Kind::Grant, Topic::Webhook, name, "", text).with_detail((url.ok(), buckets))
+        let fact = |path: &str, text| Fact::new(Kind::Grant, Topic::Webhook, name, path, text);
+        let mut facts = vec![fact("", text).with_detail(endpoint)];
+        for bucket in buckets {
+            let text = format!("the use of the webhook {name} by the admins of {bucket}");
+            facts.push(fact(&format!("{bucket}/"), text));
+        }
+        facts
     }
 }
 

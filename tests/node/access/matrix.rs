@@ -125,6 +125,18 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
         "/-/keys/GCDN0123456789ABCDEF",
         AdminsAnd(""),
     ),
+    (
+        "POST /-/keys/{id}/rotation",
+        "/-/keys/GCDN0123456789ABCDEF/rotation",
+        AdminsAnd(""),
+    ),
+    ("GET /-/access", "", AdminsAnd("")),
+    ("GET /-/audit", "", AdminsAnd("")),
+    (
+        "DELETE /-/invitations/{id}",
+        "/-/invitations/GCDN8123456789ABCDEF",
+        AdminsAnd(""),
+    ),
     // The key `read:app` has created this link.
     ("DELETE /-/shares/{token}", "", AdminsAnd("read:app")),
     ("POST /-/invitations", "", Only("admin-key")),

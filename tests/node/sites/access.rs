@@ -388,7 +388,7 @@ fn a_change_of_the_site_does_not_lift_the_passwords_of_its_release() {
         assert!(
             node.put_site("site", &site)
                 .problem(409)
-                .contains("/:any/staff/* would lose its password")
+                .contains("lifts the password for /:any/staff/*")
         );
     }
     node.apply_site(

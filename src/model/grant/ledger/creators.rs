@@ -62,9 +62,9 @@ impl Ledger {
         self.invitations.iter().map(|(id, issued)| (*id, issued))
     }
 
-    /// Returns whether `alias` is known to stand for a root key.
-    pub fn has_root_alias(&self, alias: KeyId) -> bool {
-        self.root_aliases.contains_key(&alias)
+    /// Returns the root key for which `alias` is known to stand.
+    pub fn root_alias(&self, alias: KeyId) -> Option<RootAlias> {
+        self.root_aliases.get(&alias).copied()
     }
 
     pub(super) fn invite(

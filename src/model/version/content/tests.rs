@@ -209,6 +209,7 @@ fn bucket() -> BucketSettings {
         created: Some(WallTime(1)),
         is_provisional: true,
         config,
+        authors: None,
     }
 }
 
