@@ -8,7 +8,6 @@ import { listen } from './files/drop.js';
 import { fileView } from './files/file.js';
 import { folderView } from './files/folder.js';
 import { homeView } from './files/home.js';
-import { riskView } from './files/risk.js';
 import { forgetLinks } from './files/share.js';
 import { forgetUploads } from './files/uploads.js';
 import { count, isId } from './format.js';
@@ -35,7 +34,7 @@ const VIEWS = new Map(Object.entries({
   files: { title: files.title, icon: icon('folder'), draw: homeView },
   buckets: { title: files.title, tab: 'files', draw: (place, name, ...folders) => (name ? folderView(place, name, ...folders) : homeView(place)) },
   blob: { title: files.title, tab: 'files', draw: (place, id) => (isId(id) ? fileView(place, id) : homeView(place)) },
-  'at-risk': { title: risk.title, tab: 'files', right: 'read', draw: riskView },
+  'at-risk': { title: risk.title, tab: 'files', right: 'read', draw: onDemand('manage/risk', 'riskView') },
   space: { title: titles.space, tab: 'files', draw: onDemand('manage/space', 'spaceView') },
   trash: { title: titles.trash, tab: 'files', right: 'admin', draw: onDemand('manage/trash', 'trashView') },
   links: { title: titles.links, icon: icon('link'), draw: onDemand('manage/links', 'linksView') },

@@ -38,19 +38,18 @@ const SCRIPT: &str = "node.js";
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "api.js" "dom.js" "files/addresses.js" "files/browser.js" "files/bucket.js"
     "files/changes.js" "files/conflicts.js" "files/drop.js" "files/file.js" "files/folder.js"
-    "files/home.js" "files/lists.js" "files/preview.js" "files/progress.js" "files/risk.js"
-    "files/selection.js" "files/share.js" "files/spread.js" "files/thumbnail.js"
-    "files/transfer.js" "files/undo.js" "files/uploads.js" "files/versions.js" "format.js"
-    "health.js" "icon.svg" "icons.js" "live.js" "manage/connect.js" "manage/keys.js"
-    "manage/links.js" "manage/policies.js" "manage/provider.js"
-    "manage/releases.js" "manage/restore.js" "manage/settings.js" "manage/sites.js"
-    "manage/space.js" "manage/texts.js" "manage/trash-preview.js" "manage/trash.js"
-    "network/changes.js" "network/disks.js" "network/map.js" "network/marks.js"
-    "network/members.js" "network/messages.js" "network/network.js" "network/placement.js"
-    "node.js" "notices.js" "page.css" "rights.js" "shared/folder.js" "shared/password.js"
-    "shared/texts.js" "shared/tiles.js" "shared/uploads.js" "shared/viewer.js" "signin.js"
-    "texts.js" "traffic/graph.js" "traffic/overview.js" "traffic/panel.js" "traffic/texts.js"
-    "traffic/uplot.js"));
+    "files/home.js" "files/lists.js" "files/preview.js" "files/progress.js" "files/selection.js"
+    "files/share.js" "files/spread.js" "files/thumbnail.js" "files/transfer.js" "files/undo.js"
+    "files/uploads.js" "files/versions.js" "format.js" "health.js" "icon.svg" "icons.js"
+    "live.js" "manage/connect.js" "manage/keys.js" "manage/links.js" "manage/policies.js"
+    "manage/provider.js" "manage/releases.js" "manage/restore.js" "manage/risk.js"
+    "manage/settings.js" "manage/sites.js" "manage/space.js" "manage/texts.js"
+    "manage/trash-preview.js" "manage/trash.js" "network/changes.js" "network/disks.js"
+    "network/map.js" "network/marks.js" "network/members.js" "network/messages.js"
+    "network/network.js" "network/placement.js" "node.js" "notices.js" "page.css" "rights.js"
+    "shared/folder.js" "shared/password.js" "shared/texts.js" "shared/tiles.js"
+    "shared/uploads.js" "shared/viewer.js" "signin.js" "texts.js" "traffic/graph.js"
+    "traffic/overview.js" "traffic/panel.js" "traffic/texts.js" "traffic/uplot.js"));
 
 /// The content for a client that may not read.
 const LOCKED: &str = "<h1>Gossip CDN node</h1><p class=\"lead\">This node is private. To use this \

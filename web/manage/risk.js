@@ -2,10 +2,10 @@
 
 import { read } from '../api.js';
 import { h, show } from '../dom.js';
+import { fileLink } from '../files/addresses.js';
 import { called, size } from '../format.js';
 import { notice, problem } from '../notices.js';
 import { files, general, risk as texts } from '../texts.js';
-import { fileLink } from './addresses.js';
 
 /** The most files that are listed. */
 const MAX_ROWS = 500;
