@@ -62,6 +62,7 @@ export class Refused extends Error {
     super(problem.detail ?? problem.title ?? `HTTP ${status}`);
     this.status = status;
     this.kind = problem.type ?? '';
+    this.problem = problem;
   }
 
   /** Reads a problem in JSON, or an S3 error in XML. A proxy may answer with neither. */
@@ -86,6 +87,8 @@ function refusal(status, text, sent) {
 export const basic = (login) => `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(login)))}`;
 const headers = (more, sent) => (sent ? { ...more, authorization: basic(sent) } : { ...more });
 
+const consequences = () => import('./access/consequences.js');
+
 export async function send(path, options, sent) {
   let answer;
   try {
@@ -94,8 +97,12 @@ export async function send(path, options, sent) {
     if (error.name === 'AbortError') throw error;
     throw new Unreachable(error.message);
   }
+  if (answer.headers.has('consequence')) consequences().then((it) => it.tell(answer));
   if (answer.ok) return answer;
-  throw refusal(answer.status, await answer.text(), sent);
+  const refused = refusal(answer.status, await answer.text(), sent);
+  if (!refused.kind.endsWith(':unconfirmed')) throw refused;
+  const confirm = await (await consequences()).confirmation(refused.problem);
+  return send(path, { ...options, headers: { ...options.headers, confirm } }, sent);
 }
 
 /** Sends a request and resolves to the response. Throws `Refused` or `Unreachable`. */

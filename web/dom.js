@@ -83,9 +83,9 @@ export const closeButton = (text = general.close) => h('button', { type: 'button
 export const informed = (title, ...content) => dialog(title, ...content, h('div', { className: 'row end' }, closeButton()));
 
 /** Asks before something that may do harm. Resolves to whether it may be done. */
-export const confirmed = (title, text, yes, no) => new Promise((resolve) => {
+export const confirmed = (title, text, yes, no, details) => new Promise((resolve) => {
   const buttons = [h('button', { value: 'no', className: 'quiet', autofocus: true }, no), h('button', { value: 'yes', className: 'danger' }, yes)];
-  const question = dialog(title, h('p', null, text), h('form', { method: 'dialog', className: 'row end' }, buttons));
+  const question = dialog(title, h('p', null, text), details, h('form', { method: 'dialog', className: 'row end' }, buttons));
   question.addEventListener('close', () => resolve(question.returnValue === 'yes'));
 });
 

@@ -20,7 +20,7 @@ import { may, setPermissions } from './rights.js';
 import { account, signInView } from './signin.js';
 import { conflicts, files, general, messages, network, risk, titles } from './texts.js';
 
-/** A view in `traffic/` or `manage/`, which is loaded only when it is opened. */
+/** A view that is loaded only when it is opened. */
 const onDemand = (module, view) => (where, ...parts) => {
   let stop = () => { stop = null; };
   import(`./${module}.js`).then((views) => { stop &&= views[view](where, ...parts); }, (error) => stop && show(where, problem(error, () => location.reload())));
@@ -40,6 +40,8 @@ const VIEWS = new Map(Object.entries({
   links: { title: titles.links, icon: icon('link'), draw: onDemand('manage/links', 'linksView') },
   sites: { title: titles.sites, icon: icon('site'), right: 'read', draw: onDemand('manage/sites', 'sitesView') },
   keys: { title: titles.keys, icon: icon('key'), right: 'admin', draw: onDemand('manage/keys', 'keysView') },
+  access: { title: titles.access, tab: 'keys', right: 'admin', draw: onDemand('access/grants', 'accessView') },
+  audit: { title: titles.audit, tab: 'keys', right: 'admin', draw: onDemand('access/audit', 'auditView') },
   network: { title: network.title, icon: icon('network'), right: 'read', draw: networkView },
   messages: { title: messages.title, tab: 'network', right: 'read', draw: messagesView },
   conflicts: { title: conflicts.title, right: 'read', draw: (place, id) => conflictsView(place, isId(id) ? id : undefined) },

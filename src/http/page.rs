@@ -36,12 +36,14 @@ const SCRIPT: &str = "node.js";
 
 /// The files of the page.
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
-    "api.js" "dom.js" "files/addresses.js" "files/browser.js" "files/bucket.js"
-    "files/changes.js" "files/conflicts.js" "files/drop.js" "files/file.js" "files/folder.js"
-    "files/home.js" "files/lists.js" "files/preview.js" "files/progress.js" "files/selection.js"
-    "files/share.js" "files/spread.js" "files/thumbnail.js" "files/transfer.js" "files/undo.js"
-    "files/uploads.js" "files/versions.js" "format.js" "health.js" "icon.svg" "icons.js"
-    "live.js" "manage/connect.js" "manage/keys.js" "manage/links.js" "manage/policies.js"
+    "access/audit.js" "access/consequences.js" "access/grants.js" "access/records.js"
+    "access/remains.js" "access/texts.js" "api.js" "dom.js" "files/addresses.js"
+    "files/browser.js" "files/bucket.js" "files/changes.js" "files/conflicts.js" "files/drop.js"
+    "files/file.js" "files/folder.js" "files/home.js" "files/lists.js" "files/preview.js"
+    "files/progress.js" "files/selection.js" "files/share.js" "files/spread.js"
+    "files/thumbnail.js" "files/transfer.js" "files/undo.js" "files/uploads.js"
+    "files/versions.js" "format.js" "health.js" "icon.svg" "icons.js" "live.js"
+    "manage/connect.js" "manage/keys.js" "manage/links.js" "manage/policies.js"
     "manage/provider.js" "manage/releases.js" "manage/restore.js" "manage/risk.js"
     "manage/settings.js" "manage/sites.js" "manage/space.js" "manage/texts.js"
     "manage/trash-preview.js" "manage/trash.js" "network/changes.js" "network/disks.js"

@@ -1,7 +1,9 @@
-// The keys view: lists, issues and revokes access keys.
+// The keys view: lists, issues, rotates and revokes access keys.
 
+import { creator, keyPath, namesOf, note, records, related } from '../access/records.js';
+import { showRemains } from '../access/remains.js';
 import { ask, isLocked, read, sendJson } from '../api.js';
-import { commands, confirmed, h, informed, keepFocus, labelled, options, show } from '../dom.js';
+import { action, commands, confirmed, h, informed, keepFocus, labelled, options, show } from '../dom.js';
 import { keyOf } from '../files/changes.js';
 import { date, tame } from '../format.js';
 import { asked, failed, notice, problem } from '../notices.js';
@@ -13,29 +15,65 @@ import { keys as texts } from './texts.js';
 export function keysView(place) {
   const body = h('section', { className: 'card', tabIndex: -1 }, isLocked ? general.loading : notice(texts.open, texts.openHint));
   const create = h('button', { type: 'button', onclick: () => newKey(load).catch(failed) }, texts.create);
-  place.append(h('div', { className: 'title' }, h('h1', null, titles.keys), isLocked && create), h('p', { className: 'lead' }, texts.lead), body);
+  place.append(h('div', { className: 'title' }, h('h1', null, titles.keys), isLocked && related('keys', create)),
+    h('p', { className: 'lead' }, texts.lead), body);
 
   function load() {
-    read('/-/keys').then(({ keys }) => keepFocus(body, () => show(body, keys.length ? table(keys, revoke) : notice(texts.none))), (error) => show(body, problem(error, load)));
+    read('/-/keys').then(({ keys }) => keepFocus(body, () => show(body, keys.length ? table(keys, changed) : notice(texts.none))), (error) => show(body, problem(error, load)));
   }
 
-  async function revoke(key) {
-    if (await confirmed(texts.revokeTitle(tame(key.name || key.id)), texts.revokeText, texts.revoke, general.cancel)) ask(`/-/keys/${key.id}`, { method: 'DELETE' }).then(load, failed);
+  /** Moves the focus to the list, because the button that had it is about to disappear. */
+  function changed() {
+    body.focus({ preventScroll: true });
+    load();
   }
 
   if (isLocked) { load(); place.append(...policiesCards()); }
   return () => {};
 }
 
-function table(keys, revoke) {
+function table(keys, done) {
+  const names = namesOf(keys);
   const row = (key) => h('tr', { 'data-id': key.id },
     h('th', { scope: 'row' }, h('span', { className: 'strong' }, tame(key.name)), h('code', { className: 'soft' }, key.id)),
     h('td', { 'data-label': texts.rights }, h('code', null, tame(key.may.join(' ')))),
-    h('td', { 'data-label': texts.expires }, key.state === 'valid' ? (key.until ? date(key.until) : texts.never) : h('span', { className: 'dead' }, texts.states[key.state])),
-    h('td', { className: 'act' }, h('button', { type: 'button', className: 'danger small', 'aria-label': `${texts.revoke} ${tame(key.name || key.id)}`, onclick: () => revoke(key) }, texts.revoke)));
-  return h('table', { className: 'stacked' },
-    h('thead', null, h('tr', null, [files.name, texts.rights, texts.expires].map((text) => h('th', { scope: 'col' }, text)), h('td'))), h('tbody', null, keys.map(row)));
+    h('td', { 'data-label': texts.creator }, creator(key.created_by, names), key.created && note(date(key.created))),
+    h('td', { 'data-label': texts.lastUsed }, key.last_used ? hourFrom(key.last_used) : texts.never),
+    h('td', { 'data-label': texts.expires }, expiry(key), key.successor && note(texts.successor(key.successor))),
+    h('td', { className: 'act' },
+      key.state === 'valid' && !key.successor && action(texts.rotate, () => rotate(key, done), 'quiet small', `${texts.rotate} ${nameOf(key)}`),
+      action(texts.revoke, () => revoke(key, done).catch(failed), 'danger small', `${texts.revoke} ${nameOf(key)}`)));
+  return records([files.name, texts.rights, texts.creator, texts.lastUsed, texts.expires, ''], keys.map(row));
 }
+
+const nameOf = (key) => tame(key.name || key.id);
+
+function expiry({ state, until }) {
+  if (state !== 'valid') return h('span', { className: 'dead' }, texts.states[state]);
+  return until ? date(until) : texts.never;
+}
+
+/** The hour that begins at `time`, such as "Dec 5, 2026, 14:00–15:00". */
+const hourFrom = (time) => `${date(time).slice(0, -3)}–${date(Date.parse(time) + 3_600_000).slice(-8, -3)}`;
+
+/** Revokes first and lists afterwards, because a revocation must work even if the node cannot make that list. */
+async function revoke(key, done) {
+  if (!await confirmed(texts.revokeTitle(nameOf(key)), texts.revokeText, texts.revoke, general.cancel)) return;
+  await ask(keyPath(key.id), { method: 'DELETE' });
+  done();
+  await showRemains(key.id, nameOf(key), done);
+}
+
+function rotate(key, done) {
+  const overlap = h('select', null, options(texts.overlaps));
+  asked(texts.rotateTitle(nameOf(key)), [h('p', null, texts.rotateText), labelled(texts.overlap, overlap)], texts.rotate, async () => {
+    const successor = await read(`${keyPath(key.id)}/rotation?overlap=${overlap.value}`, { method: 'POST' });
+    return () => { done(); showSecret(successor, ''); };
+  });
+}
+
+const showSecret = (key, place) => informed(texts.created(nameOf(key)), h('p', { className: 'warning' }, texts.once),
+  commands([[texts.id, key.id], [texts.secret, key.secret]]), connectLines(place, key));
 
 async function newKey(done) {
   const [{ buckets }, { policies = {} }] = await Promise.all([read('/-/buckets?limit=1000&stale'), read('/-/identities').catch(() => ({}))]);
@@ -56,6 +94,6 @@ async function newKey(done) {
     const place = where.hidden ? '' : bucket.value && bucket.value + (folder.value.trim() && `/${keyOf(folder.value)}/`);
     const key = await sendJson('POST', '/-/keys', { name: name.value.trim(), may: [rights.value + (place && `:${place}`)], seconds: Number(seconds.value) || undefined });
     done();
-    return () => informed(texts.created(tame(key.name)), h('p', { className: 'warning' }, texts.once), commands([[texts.id, key.id], [texts.secret, key.secret]]), connectLines(place, key));
+    return () => showSecret(key, place);
   });
 }

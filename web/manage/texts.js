@@ -39,7 +39,11 @@ export const keys = {
   expires: 'Expires', never: 'never', periods: [[0, 'never'], [DAY, 'in 1 day'], [30 * DAY, 'in 30 days'], [365 * DAY, 'in 1 year']],
   states: { expired: 'expired', exposed: 'ended when a node was expelled' },
   created: (name) => `The key ${name}`, once: 'Copy the secret now. It is shown only once.', id: 'Key id', secret: 'Secret',
-  revoke: 'Revoke', revokeTitle: (name) => `Revoke ${name}?`, revokeText: 'Programs that use this key lose their access. You cannot undo this.',
+  lastUsed: 'Last used', creator: 'Created by', successor: (id) => `replaced by ${id}`,
+  rotate: 'Rotate', rotateTitle: (name) => `Rotate ${name}`, overlap: 'The old key works for another',
+  rotateText: 'A new key gets the rights and the links of this one. If this key was stolen, revoke it instead.',
+  overlaps: [[DAY, 'day'], [3600, 'hour'], [7 * DAY, 'week'], [30 * DAY, '30 days']],
+  revoke: 'Revoke', revokeTitle: (name) => `Revoke ${name}?`, revokeText: 'Programs that use this key lose their access, and its links end. You cannot undo this.',
 };
 
 export const policies = {

@@ -19,6 +19,7 @@ mod blobs;
 mod browser;
 mod buckets;
 mod conflicts;
+mod consequences;
 mod demo;
 mod folders;
 mod gallery;
