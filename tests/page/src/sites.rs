@@ -124,6 +124,8 @@ fn a_site_is_created_edited_rolled_back_and_removed() {
     browser.says("main", "Nothing is published yet");
     browser.press("Edit");
     browser.answer("blog.example.org *.preview.example.org");
+    browser.says("dialog li", "ends the host name www.example.org");
+    browser.confirm();
     browser.says(".lead", "blog.example.org");
     for (text, flags) in [
         ("good", &[][..]),
