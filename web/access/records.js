@@ -47,7 +47,7 @@ export const namesOf = (keys) => new Map(keys.map(({ id, name }) => [id, name]))
 export const readNames = () => read('/-/keys').then(({ keys }) => namesOf(keys), () => new Map());
 
 /** A key or a person as a link to `href`. A key's name is free text, so its id is always shown too. */
-export const actor = (id, names, href) => h('a', { href }, tame(names.get(id) ? `${names.get(id)} (${id})` : id));
+export const actor = (id, names, href) => h('a', { href }, names.get(id) ? [tame(names.get(id)), ' ', h('code', null, id)] : tame(id));
 
 /** Who has created something, as a link to all that they have created. */
 export const creator = (id, names) => (id ? actor(id, names, addressOf('access', '', id)) : texts.unknown);
