@@ -31,7 +31,7 @@ use self::hooks::Hooks;
 use super::access::{AccessCheck, login, sigv2, sts};
 use super::errors::{ApiError, api_error, code_in};
 use super::request::Request;
-use super::response::{PublicObject, Substitute};
+use super::response::{PublicObject, Substitute, set_header};
 use super::write::form;
 use super::xml::MAX_XML;
 use super::{caching, marks, validation};
@@ -228,7 +228,10 @@ fn new_service(hooks: &Hooks) -> S3ServiceBuilder {
 fn apply_substitute(mut response: s3s::HttpResponse) -> Result<Response, ApiError> {
     match response.extensions_mut().remove() {
         None => {}
-        Some(Substitute::List(xml)) => *response.body_mut() = xml.into(),
+        Some(Substitute::Document(xml)) => {
+            *response.body_mut() = xml.into();
+            set_header(response.headers_mut(), "content-type", "application/xml");
+        }
         Some(Substitute::NotModified) => {
             *response.status_mut() = http1::StatusCode::NOT_MODIFIED;
             // `s3s` has added these for the `response-` parameters, but a 304 has no content.

@@ -24,8 +24,8 @@ use s3s::{S3Response, dto};
 use serde::Serialize;
 
 use super::errors::{ApiError, api_error};
-use super::list::document;
 use super::request::Call;
+use super::response::document;
 use super::response::{OperationResult, empty, set_header};
 use super::{REGION, tags, timestamp};
 

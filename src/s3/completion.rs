@@ -10,8 +10,8 @@ use gossip_cdn_protocol::model::object::parts::Parts;
 use gossip_cdn_service::multipart::{Completed, Completion, Progress, StoredPart};
 use gossip_cdn_service::{Error, Service};
 use s3s::crypto::{Checksum as _, Md5};
+use s3s::dto;
 use s3s::xml::{Deserialize as _, Deserializer};
-use s3s::{S3Response, dto};
 
 use super::buckets::encryption;
 use super::checksums::{
@@ -24,7 +24,7 @@ use super::forward;
 use super::multipart::algorithm_of;
 use super::read::{checksum_of, etag_of};
 use super::request::{Call, Request};
-use super::response::OperationResult;
+use super::response::{OperationResult, document, with_headers};
 
 /// Fewest bytes of a part that is not the last, as in S3.
 const MIN_PART: u64 = 5 << 20;
@@ -74,7 +74,10 @@ pub(super) async fn complete_multipart_upload(
             ..Default::default()
         }
     );
-    Ok(S3Response::with_headers(output, headers))
+    with_headers(
+        document::response("CompleteMultipartUploadResult", &output),
+        headers,
+    )
 }
 
 /// Parses the list of parts in the body of the request. Returns `None` if it is malformed.

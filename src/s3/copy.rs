@@ -31,7 +31,7 @@ use super::errors::details::ErrorSubject;
 use super::errors::{ApiError, api_error};
 use super::read::{checksum_of, etag_of, find_readable, non_null_version_id};
 use super::request::{Call, Request};
-use super::response::{OperationResult, set_header, with_headers};
+use super::response::{OperationResult, document, set_header, with_headers};
 use super::write::{
     NewObject, acknowledge, md5_etag, new_object, store_object, write_target, write_version,
 };
@@ -178,12 +178,7 @@ async fn copy_by_reference(
     let target = write_target(call, &new.object)?;
     let respond = |result| {
         let headers = acknowledge(call, result)?;
-        Ok(Some(copy_response(
-            call,
-            etag_of(payload),
-            checksum_of(payload),
-            headers,
-        )))
+        copy_response(call, etag_of(payload), checksum_of(payload), headers).map(Some)
     };
 
     // First choice: between strongly consistent buckets, the copy refers to the blocks where they
@@ -256,12 +251,7 @@ async fn copy_by_reading(
     let stored = store_object(call, new, verifier, source.chunks).await?;
 
     let etag = md5_etag(&stored.digests);
-    Ok(copy_response(
-        call,
-        etag,
-        stored.digests.checksum.as_ref(),
-        stored.headers,
-    ))
+    copy_response(call, etag, stored.digests.checksum.as_ref(), stored.headers)
 }
 
 /// Returns the response to a copy that has been written.
@@ -270,20 +260,18 @@ fn copy_response(
     etag: dto::ETag,
     checksum: Option<&Checksum>,
     headers: HeaderMap,
-) -> CopyResponse {
+) -> Result<CopyResponse, ApiError> {
+    let checksum_type =
+        checksum.map(|checksum| dto::ChecksumType::from_static(checksum.kind().name()));
     let result = with_checksum!(
         checksum,
         CopyObjectResult {
             e_tag: Some(etag),
             last_modified: timestamp(call.service.now()),
-            checksum_type: None
+            checksum_type
         }
     );
-    let output = dto::CopyObjectOutput {
-        copy_object_result: Some(result),
-        ..Default::default()
-    };
-    S3Response::with_headers(output, headers)
+    with_headers(document::response("CopyObjectResult", &result), headers)
 }
 
 /// Finds the source of a copy. Fails unless the client may read it, and it meets the conditions of

@@ -1,7 +1,5 @@
 //! Implements ListObjects, ListObjectsV2, ListObjectVersions and ListMultipartUploads.
 
-pub(crate) mod document;
-
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
@@ -14,10 +12,10 @@ use gossip_cdn_store::{KeyQuery, ListedObject};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use s3s::dto;
 
-use self::document::{VersionEntry, VersionList};
 use super::errors::{ApiError, api_error};
 use super::request::Call;
 use super::response::OperationResult;
+use super::response::document::{self, VersionEntry, VersionList};
 use super::{exact_timestamp, timestamp};
 
 /// Most entries of a page, as in S3.

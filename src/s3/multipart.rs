@@ -23,7 +23,7 @@ use super::checksums::{
 };
 use super::errors::{ApiError, api_error};
 use super::request::{Call, Request};
-use super::response::{OperationResult, empty};
+use super::response::{OperationResult, document, empty, with_headers};
 use super::write::{NewObject, md5_etag, new_object};
 use super::{copy, forward, list, timestamp};
 
@@ -219,11 +219,7 @@ pub(super) async fn upload_part_copy(
             last_modified: timestamp(call.service.now())
         }
     );
-    let output = dto::UploadPartCopyOutput {
-        copy_part_result: Some(result),
-        ..Default::default()
-    };
-    Ok(S3Response::with_headers(output, headers))
+    with_headers(document::response("CopyPartResult", &result), headers)
 }
 
 /// Returns the bytes that an `x-amz-copy-source-range` header selects in a source of that size.
@@ -371,7 +367,7 @@ pub(super) async fn list_parts(
         storage_class: Some(dto::StorageClass::from_static("STANDARD")),
         ..Default::default()
     };
-    list::document::response("ListPartsResult", &page)
+    document::response("ListPartsResult", &page)
 }
 
 /// Converts a stored part into an entry of ListParts.

@@ -4,6 +4,8 @@
 //! What that output cannot express is in the extensions of the response, which `s3s` passes on to
 //! the bridge: a [`Substitute`], or the mark [`PublicObject`].
 
+pub(crate) mod document;
+
 use actix_web::HttpResponseBuilder;
 use actix_web::http::StatusCode;
 use actix_web::http::header::{self, HeaderValue};
@@ -22,8 +24,8 @@ pub(crate) type OperationResult<T> = Result<S3Response<T>, ApiError>;
 /// A response that `s3s` cannot write. The bridge sends it instead of the operation's output.
 #[derive(Clone)]
 pub(crate) enum Substitute {
-    /// The XML of a list, with its elements in the order of Amazon S3.
-    List(Bytes),
+    /// XML with its elements in the order of Amazon S3.
+    Document(Bytes),
     /// The status 304, with the headers of the response. `s3s` ignores the status of an operation.
     NotModified,
     /// The response of the node to which the request was forwarded.

@@ -1,14 +1,14 @@
-"""Checks the order of the elements in the raw XML of lists, which boto3 hides."""
+"""Checks the order of the elements in the raw XML of lists and results, which boto3 hides."""
 
 from xml.etree import ElementTree
 
 from nodes import WithBucket, send, signed
 
 
-def document(url):
-    """The root element of the answer to a GET, without namespaces."""
-    answer = send("GET", url, headers=signed("GET", url))
-    assert answer.status == 200, answer.data
+def document(url, method="GET", body=None, headers=(), status=200):
+    """The root element of an answer, without namespaces."""
+    answer = send(method, url, body, signed(method, url, headers))
+    assert (answer.status, answer.headers["content-type"]) == (status, "application/xml"), answer.data
     root = ElementTree.fromstring(answer.data)
     for element in root.iter():
         element.tag = element.tag.rpartition("}")[2]
@@ -63,3 +63,14 @@ class Lists(WithBucket):
         self.assertEqual(names(document(f"{self.a.url}/{self.bucket}")[-1]), "Key LastModified ETag Size Owner StorageClass")
         buckets = document(f"{self.a.url}/")
         self.assertEqual([names(buckets), names(buckets[0]), names(buckets[1][0])], ["Owner Buckets", "ID DisplayName", "Name CreationDate"])
+
+    def test_results_and_errors_have_the_order_of_amazon(self):
+        self.a.s3.put_object(**self.at, Body=b"x", ChecksumAlgorithm="CRC32")
+        source = {"x-amz-copy-source": f"{self.bucket}/key"}
+        self.assertEqual(names(document(f"{self.url}2", "PUT", headers=source)), "LastModified ETag ChecksumCRC32 ChecksumType")
+        upload = f"{self.url}?uploadId={self.a.s3.create_multipart_upload(**self.at)['UploadId']}"
+        part = document(f"{upload}&partNumber=1", "PUT", headers=source)
+        self.assertEqual(names(part), "LastModified ETag")
+        parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{part[1].text}</ETag></Part></CompleteMultipartUpload>"
+        self.assertEqual(names(document(upload, "POST", parts)), "Location Bucket Key ETag")
+        self.assertEqual(names(document(f"{self.url}3", status=404)), "Code Message Key RequestId")

@@ -83,7 +83,13 @@ impl ErrorDetails {
         if code == "SignatureDoesNotMatch" && !xml.contains("<Message>") {
             self.push("Message", Some(WRONG_SIGNATURE));
         }
-        xml.replacen("</Error>", &(self.0 + "</Error>"), 1)
+        // S3 ends the document with the request's id. The errors of `s3s` itself have none.
+        let end = if xml.contains("<RequestId>") {
+            "<RequestId>"
+        } else {
+            "</Error>"
+        };
+        xml.replacen(end, &(self.0 + end), 1)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Writes the XML of all lists, with the elements in the order of Amazon S3.
+//! Writes the XML of lists and of the results about objects, in the order of Amazon S3.
 //!
 //! The types of `s3s` cannot express that order, but clients depend on it:
 //!
@@ -6,18 +6,19 @@
 //!    element.
 //! 2. Versions and delete markers are one sequence, sorted by key and then from the newest to the
 //!    oldest. A client that meets a key twice acts on it twice.
+//! 3. A script that cuts a value out of a result finds it at the same place as at other servers.
 
 use gossip_cdn_service::Error;
 use s3s::dto;
 use s3s::xml::{SerResult, Serializer};
 
-use crate::response::{OperationResult, Substitute};
+use super::{OperationResult, Substitute};
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
 type Writer<'a> = Serializer<&'a mut Vec<u8>>;
 
-/// A value that appears in a list.
+/// A value that appears in a document.
 pub(crate) trait Element {
     /// Writes the content of the element, without its own tags.
     fn write_content(&self, writer: &mut Writer<'_>) -> SerResult;
@@ -29,27 +30,27 @@ pub(crate) trait Element {
 }
 
 /// A page of ListObjectVersions.
-pub(super) struct VersionList {
+pub(crate) struct VersionList {
     /// The fields of the page, and its folders.
-    pub(super) page: dto::ListObjectVersionsOutput,
-    pub(super) entries: Vec<VersionEntry>,
+    pub(crate) page: dto::ListObjectVersionsOutput,
+    pub(crate) entries: Vec<VersionEntry>,
 }
 
 /// A version or a delete marker. A marker has no entity tag, size or storage class.
-pub(super) struct VersionEntry {
-    pub(super) is_marker: bool,
-    pub(super) fields: dto::ObjectVersion,
+pub(crate) struct VersionEntry {
+    pub(crate) is_marker: bool,
+    pub(crate) fields: dto::ObjectVersion,
 }
 
-/// Returns a response whose body is `list`, in a root element of that name.
-pub(crate) fn response<T: Default>(root: &str, list: &impl Element) -> OperationResult<T> {
+/// Returns a response whose body is `content`, in a root element of that name.
+pub(crate) fn response<T: Default>(root: &str, content: &impl Element) -> OperationResult<T> {
     let mut xml = Vec::new();
     let mut writer = Serializer::new(&mut xml);
     writer.decl().map_err(Error::internal)?;
     writer
-        .element_with_ns(root, NAMESPACE, |writer| list.write_content(writer))
+        .element_with_ns(root, NAMESPACE, |writer| content.write_content(writer))
         .map_err(Error::internal)?;
-    Ok(Substitute::List(xml.into()).into_response())
+    Ok(Substitute::Document(xml.into()).into_response())
 }
 
 /// Implements [`Element`] for types that `s3s` writes as text.
@@ -98,6 +99,7 @@ texts!(
     i32,
     i64,
     dto::ETag,
+    dto::ChecksumType,
     dto::EncodingType,
     dto::StorageClass,
     dto::ObjectStorageClass,
@@ -229,13 +231,47 @@ structures! {
         ChecksumSHA1: checksum_sha1,
         ChecksumSHA256: checksum_sha256,
     };
+
+    CopyObjectResult {
+        LastModified: last_modified,
+        ETag: e_tag,
+        ChecksumCRC32: checksum_crc32,
+        ChecksumCRC32C: checksum_crc32c,
+        ChecksumCRC64NVME: checksum_crc64nvme,
+        ChecksumSHA1: checksum_sha1,
+        ChecksumSHA256: checksum_sha256,
+        ChecksumType: checksum_type,
+    };
+
+    CopyPartResult {
+        LastModified: last_modified,
+        ETag: e_tag,
+        ChecksumCRC32: checksum_crc32,
+        ChecksumCRC32C: checksum_crc32c,
+        ChecksumCRC64NVME: checksum_crc64nvme,
+        ChecksumSHA1: checksum_sha1,
+        ChecksumSHA256: checksum_sha256,
+    };
+
+    CompleteMultipartUploadOutput {
+        Location: location,
+        Bucket: bucket,
+        Key: key,
+        ETag: e_tag,
+        ChecksumCRC32: checksum_crc32,
+        ChecksumCRC32C: checksum_crc32c,
+        ChecksumCRC64NVME: checksum_crc64nvme,
+        ChecksumSHA1: checksum_sha1,
+        ChecksumSHA256: checksum_sha256,
+        ChecksumType: checksum_type,
+    };
 }
 
 impl Element for dto::Timestamp {
     fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
         let mut text = Vec::new();
         self.format(dto::TimestampFormat::DateTime, &mut text)
-            .expect("the dates of a list end with the year 9999");
+            .expect("the dates of a document end with the year 9999");
         writer.write_raw_text(&String::from_utf8_lossy(&text))
     }
 }
