@@ -24,7 +24,9 @@ use super::checksums::{CHECKSUM_TYPE, with_checksum};
 use super::conditions::{is_modified, preconditions};
 use super::errors::{ApiError, access_error, api_error};
 use super::request::{Call, Request};
-use super::response::{OperationResult, PublicObject, Substitute, set_header, with_headers};
+use super::response::{
+    OperationResult, PublicObject, Substitute, document, set_header, with_headers,
+};
 use super::{list, timestamp, whole_seconds};
 
 /// Returns the entity tag of a version.
@@ -475,16 +477,33 @@ pub(super) async fn get_object_attributes(
         with_checksum!(Some(checksum), Checksum { checksum_type })
     });
 
-    Ok(S3Response::new(dto::GetObjectAttributesOutput {
-        checksum,
-        e_tag: Some(etag_of(payload)),
-        last_modified: timestamp(found.date()),
-        version_id: non_null_version_id(payload).map(|id| id.to_string()),
-        object_parts,
-        object_size: payload.size.try_into().ok(),
-        storage_class: Some(dto::StorageClass::from_static("STANDARD")),
+    // `s3s` does not split a header that lists several attributes.
+    let is_requested = |name: &str| {
+        let lines = input.object_attributes.iter();
+        lines
+            .flat_map(|line| line.as_str().split(','))
+            .any(|requested| requested.trim() == name)
+    };
+    let attributes = dto::GetObjectAttributesOutput {
+        e_tag: is_requested("ETag").then(|| etag_of(payload)),
+        checksum: checksum.filter(|_| is_requested("Checksum")),
+        object_parts: object_parts.filter(|_| is_requested("ObjectParts")),
+        storage_class: is_requested("StorageClass")
+            .then(|| dto::StorageClass::from_static("STANDARD")),
+        object_size: payload
+            .size
+            .try_into()
+            .ok()
+            .filter(|_| is_requested("ObjectSize")),
         ..Default::default()
-    }))
+    };
+
+    let mut response: S3Response<dto::GetObjectAttributesOutput> =
+        document::response("GetObjectAttributesResponse", &attributes)?;
+    // `s3s` writes these two fields as headers.
+    response.output.last_modified = timestamp(found.date());
+    response.output.version_id = non_null_version_id(payload).map(|id| id.to_string());
+    Ok(response)
 }
 
 /// Lists the parts of an object that follow `part_number_marker`, for GetObjectAttributes. Returns
@@ -517,9 +536,9 @@ fn page_of_parts(
     let last_number = parts.last().and_then(|part| part.part_number);
     Ok(Some(dto::GetObjectAttributesParts {
         is_truncated: Some(last_number.is_some_and(|last| last < total_count)),
-        max_parts,
+        max_parts: limit.try_into().ok(),
         next_part_number_marker: last_number,
-        part_number_marker,
+        part_number_marker: Some(after),
         parts: Some(parts),
         total_parts_count: Some(total_count),
     }))

@@ -74,3 +74,8 @@ class Lists(WithBucket):
         parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{part[1].text}</ETag></Part></CompleteMultipartUpload>"
         self.assertEqual(names(document(upload, "POST", parts)), "Location Bucket Key ETag")
         self.assertEqual(names(document(f"{self.url}3", status=404)), "Code Message Key RequestId")
+
+    def test_only_the_requested_attributes_are_returned(self):
+        self.a.s3.put_object(**self.at, Body=b"x", ChecksumAlgorithm="CRC32")
+        for requested, expected in {"ObjectSize, ETag": "ETag ObjectSize", "StorageClass,Checksum": "Checksum StorageClass"}.items():
+            self.assertEqual(names(document(f"{self.url}?attributes=", headers={"x-amz-object-attributes": requested})), expected)

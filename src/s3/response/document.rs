@@ -265,6 +265,43 @@ structures! {
         ChecksumSHA256: checksum_sha256,
         ChecksumType: checksum_type,
     };
+
+    GetObjectAttributesOutput {
+        ETag: e_tag,
+        Checksum: checksum,
+        ObjectParts: object_parts,
+        StorageClass: storage_class,
+        ObjectSize: object_size,
+    };
+
+    Checksum {
+        ChecksumCRC32: checksum_crc32,
+        ChecksumCRC32C: checksum_crc32c,
+        ChecksumCRC64NVME: checksum_crc64nvme,
+        ChecksumSHA1: checksum_sha1,
+        ChecksumSHA256: checksum_sha256,
+        ChecksumType: checksum_type,
+    };
+
+    GetObjectAttributesParts {
+        IsTruncated: is_truncated,
+        MaxParts: max_parts,
+        NextPartNumberMarker: next_part_number_marker,
+        PartNumberMarker: part_number_marker,
+        PartsCount: total_parts_count,
+    } repeated {
+        Part: parts,
+    };
+
+    ObjectPart {
+        PartNumber: part_number,
+        Size: size,
+        ChecksumCRC32: checksum_crc32,
+        ChecksumCRC32C: checksum_crc32c,
+        ChecksumCRC64NVME: checksum_crc64nvme,
+        ChecksumSHA1: checksum_sha1,
+        ChecksumSHA256: checksum_sha256,
+    };
 }
 
 impl Element for dto::Timestamp {
