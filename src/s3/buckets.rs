@@ -82,6 +82,12 @@ impl Call {
         }
     }
 
+    /// Returns who has begun a multipart upload. As in S3, an account stands for its own keys.
+    pub(super) fn initiator(&self) -> dto::Initiator {
+        let dto::Owner { display_name, id } = self.owner();
+        dto::Initiator { display_name, id }
+    }
+
     /// Marks the request for the audit log. `change` has the values that it asks for.
     pub(super) fn audit(&self, change: String) {
         note(&self.request.http, |details| {

@@ -387,7 +387,7 @@ pub(super) async fn list_multipart_uploads(
         bucket: Some(input.bucket),
         prefix: Some(listing.encode(&listing.prefix)),
         key_marker: Some(listing.encode(&key_marker)),
-        upload_id_marker: input.upload_id_marker,
+        upload_id_marker: Some(id_marker.to_owned()),
         max_uploads: listing.limit.try_into().ok(),
         is_truncated: Some(listing.limit > 0 && entries.len() > listing.limit),
         delimiter: listing.encoded_delimiter(),
@@ -418,7 +418,9 @@ fn push_upload_entry(
             key,
             upload_id: position.upload_id,
             initiated: timestamp(initiated),
+            initiator: Some(call.initiator()),
             owner: Some(call.owner()),
+            storage_class: Some(dto::StorageClass::from_static("STANDARD")),
             ..Default::default()
         };
         page.uploads.get_or_insert_default().push(upload);

@@ -361,8 +361,9 @@ pub(super) async fn list_parts(
         is_truncated: Some(limit > 0 && stored_parts.len() > limit),
         max_parts: limit.try_into().ok(),
         part_number_marker: Some(after.into()),
-        next_part_number_marker: parts.last().and_then(|part| part.part_number),
+        next_part_number_marker: parts.last().map_or(Some(0), |part| part.part_number),
         parts: Some(parts),
+        initiator: Some(call.initiator()),
         owner: Some(call.owner()),
         storage_class: Some(dto::StorageClass::from_static("STANDARD")),
         ..Default::default()

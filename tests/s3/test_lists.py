@@ -56,11 +56,12 @@ class Lists(WithBucket):
             f"?max-keys=2&{folders}": f"Name Prefix Marker NextMarker {rest} Contents CommonPrefixes",
             f"?list-type=2&max-keys=2&start-after=0&{folders}": f"Name Prefix StartAfter NextContinuationToken KeyCount {rest} Contents CommonPrefixes",
             f"?versions=&max-keys=2&{folders}": f"Name Prefix KeyMarker VersionIdMarker NextKeyMarker NextVersionIdMarker {rest} Version CommonPrefixes",
-            f"?uploads=&max-uploads=2&{folders}": "Bucket KeyMarker NextKeyMarker NextUploadIdMarker Delimiter Prefix MaxUploads EncodingType IsTruncated Upload CommonPrefixes",
-            f"/key?uploadId={upload}": "Bucket Key UploadId Owner StorageClass PartNumberMarker NextPartNumberMarker MaxParts IsTruncated Part",
+            f"?uploads=&max-uploads=2&{folders}": "Bucket KeyMarker UploadIdMarker NextKeyMarker NextUploadIdMarker Delimiter Prefix MaxUploads EncodingType IsTruncated Upload CommonPrefixes",
+            f"/key?uploadId={upload}": "Bucket Key UploadId Initiator Owner StorageClass PartNumberMarker NextPartNumberMarker MaxParts IsTruncated Part",
         }.items():
             self.assertEqual(names(document(f"{self.a.url}/{self.bucket}{target}")), expected)
         self.assertEqual(names(document(f"{self.a.url}/{self.bucket}")[-1]), "Key LastModified ETag Size Owner StorageClass")
+        self.assertEqual(names(document(f"{self.a.url}/{self.bucket}?uploads=")[-1]), "Key UploadId Initiator Owner StorageClass Initiated")
         buckets = document(f"{self.a.url}/")
         self.assertEqual([names(buckets), names(buckets[0]), names(buckets[1][0])], ["Owner Buckets", "ID DisplayName", "Name CreationDate"])
 

@@ -118,6 +118,8 @@ structures! {
 
     Owner { ID: id, DisplayName: display_name };
 
+    Initiator { ID: id, DisplayName: display_name };
+
     ListObjectsOutput {
         Name: name,
         Prefix: prefix,
@@ -202,7 +204,9 @@ structures! {
     MultipartUpload {
         Key: key,
         UploadId: upload_id,
+        Initiator: initiator,
         Owner: owner,
+        StorageClass: storage_class,
         Initiated: initiated,
     };
 
@@ -210,6 +214,7 @@ structures! {
         Bucket: bucket,
         Key: key,
         UploadId: upload_id,
+        Initiator: initiator,
         Owner: owner,
         StorageClass: storage_class,
         PartNumberMarker: part_number_marker,
