@@ -232,7 +232,7 @@ fn source_range(header: Option<&str>, size: u64) -> Result<Range<u64>, ApiError>
         Ok(dto::Range::Int {
             last: Some(last), ..
         }) if last >= size => Err(api_error!(
-            InvalidRange,
+            InvalidArgument,
             "The copy range is outside the source object, which has {size} bytes."
         )),
         Ok(dto::Range::Int {

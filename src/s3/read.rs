@@ -14,7 +14,7 @@ use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::blobs::Opened;
 use gossip_cdn_service::buckets::metadata::served_headers;
 use gossip_cdn_service::read::Found;
-use http1::HeaderMap;
+use http1::{HeaderMap, StatusCode};
 use s3s::{S3Response, dto};
 use send_wrapper::SendWrapper;
 
@@ -271,7 +271,7 @@ fn select(
     let range = match (range, part_number) {
         (None, None) => None,
         (Some(range), None) => Some(resolve_range(range, payload.size)?),
-        (None, Some(number)) => select_part(payload, number, &mut headers)?,
+        (None, Some(number)) => Some(select_part(request, payload, number, &mut headers)?),
         (Some(_), Some(_)) => {
             return Err(api_error!(
                 InvalidRequest,
@@ -300,15 +300,8 @@ impl Content {
                 let content_range = format!("bytes {}-{}/{size}", range.start, range.end - 1);
                 set_header(&mut headers, "content-range", &content_range);
             }
-        } else if let Some(checksum) = checksum_of(payload)
-            && request.header_or_query("x-amz-checksum-mode").is_some()
-        {
-            set_header(
-                &mut headers,
-                checksum.algorithm.header(),
-                &checksum.to_string(),
-            );
-            set_header(&mut headers, CHECKSUM_TYPE, checksum.kind().name());
+        } else {
+            add_checksum(request, payload, &mut headers);
         }
 
         let range = range.unwrap_or(0..size);
@@ -345,22 +338,30 @@ fn resolve_range(range: dto::Range, size: u64) -> Result<Range<u64>, ApiError> {
     })
 }
 
-/// Returns the range of the part with that number, and adds the headers about the part. Returns
-/// `None` for part 1 of an object that has no parts, which stands for the whole object.
+/// Returns the range of the part with that number, and adds the headers about the part. Part 1 of
+/// an object that has no parts is the whole object.
 fn select_part(
+    request: &Request,
     payload: &Payload,
     number: i32,
     headers: &mut HeaderMap,
-) -> Result<Option<Range<u64>>, ApiError> {
+) -> Result<Range<u64>, ApiError> {
     let parts = parts_of(payload);
     if parts.is_empty() && number == 1 {
-        return Ok(None);
+        add_checksum(request, payload, headers);
+        return Ok(0..payload.size);
     }
     let part = match usize::try_from(number) {
         Ok(number @ 1..) => parts.get(number - 1),
         Ok(_) | Err(_) => None,
     };
-    let part = part.ok_or_else(|| api_error!(InvalidPart, "The object has no part {number}."))?;
+    let Some(part) = part else {
+        return Err(ApiError::custom(
+            "InvalidPartNumber",
+            StatusCode::RANGE_NOT_SATISFIABLE,
+            format!("The object has no part {number}."),
+        ));
+    };
 
     set_header(headers, "x-amz-mp-parts-count", &parts.len().to_string());
     if let Some(checksum) = checksum_of(payload) {
@@ -369,7 +370,17 @@ fn select_part(
     if let Some(checksum) = &part.checksum {
         set_header(headers, checksum.algorithm.header(), &checksum.to_string());
     }
-    Ok(Some(part.range.clone()))
+    Ok(part.range.clone())
+}
+
+/// Adds the checksum of a whole object and its type, if the client asks for them.
+fn add_checksum(request: &Request, payload: &Payload, headers: &mut HeaderMap) {
+    if let Some(checksum) = checksum_of(payload)
+        && request.header_or_query("x-amz-checksum-mode").is_some()
+    {
+        set_header(headers, checksum.algorithm.header(), &checksum.to_string());
+        set_header(headers, CHECKSUM_TYPE, checksum.kind().name());
+    }
 }
 
 /// Returns the parts of an object. There are none unless a multipart upload has made it.
@@ -434,14 +445,8 @@ fn download(call: &Call, content: Content, opened: Opened) -> S3Response<dto::Ge
         Some(bytes) => s3s::Body::from(bytes).into(),
         None => dto::StreamingBlob::wrap(SendWrapper::new(Box::pin(opened.stream(range)))),
     };
-    // `s3s` sends the status 206 if this field is set.
-    let content_range = headers
-        .get("content-range")
-        .and_then(|range| range.to_str().ok())
-        .map(str::to_owned);
     let output = dto::GetObjectOutput {
         body: Some(body),
-        content_range,
         ..Default::default()
     };
     S3Response::with_headers(output, headers)

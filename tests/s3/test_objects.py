@@ -44,6 +44,16 @@ class Objects(WithBucket):
         self.refused("PreconditionFailed", self.read, IfMatch='"other"')
         self.refused("PreconditionFailed", self.read, IfUnmodifiedSince="2001-01-01")
 
+    def test_a_range_or_a_part_gets_206_also_from_head(self):
+        self.a.s3.put_object(**self.at, Body=b"hello")
+        for read in self.b.s3.get_object, self.b.s3.head_object:
+            for selection, expected in ({"Range": "bytes=1-2"}, "bytes 1-2/5"), ({"PartNumber": 1}, "bytes 0-4/5"):
+                answer = read(**self.at, **selection)["ResponseMetadata"]
+                self.assertEqual((answer["HTTPStatusCode"], answer["HTTPHeaders"]["content-range"]), (206, expected))
+        self.refused("InvalidPartNumber", self.read, PartNumber=2)
+        upload = self.at | {"UploadId": self.a.s3.create_multipart_upload(**self.at)["UploadId"]}
+        self.refused("InvalidArgument", self.a.s3.upload_part_copy, **upload, PartNumber=1, CopySource=self.at, CopySourceRange="bytes=1-5")
+
     def test_writes_obey_conditions_at_every_node(self):
         self.refused("NoSuchKey", self.a.s3.put_object, **self.at, IfMatch="*")
         tag = self.a.s3.put_object(**self.at, Body=b"1", IfNoneMatch="*")["ETag"]

@@ -25,6 +25,10 @@ pub(super) fn convert(
 ) -> HttpResponse {
     let error_code = code_in(&response);
     let (mut head, body) = response.into_parts();
+    // `s3s` ignores the status of an operation, and has none but 200 for a `HEAD`.
+    if head.status.is_success() && head.headers.contains_key("content-range") {
+        head.status = http1::StatusCode::PARTIAL_CONTENT;
+    }
     let status =
         StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     // Only the response to a `GET` or `HEAD` of an object has this header. actix-web sets it again.
