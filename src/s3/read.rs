@@ -155,7 +155,10 @@ async fn find_version(
     let config = call.bucket(bucket).await?.config;
     // Without versioning, the only version of a key has the id `null`.
     if config.versioning.is_none() && id == ObjectVersionId::Null {
-        return find_current(call, bucket, key).await;
+        return match find_current(call, bucket, key).await {
+            Err(error) if error.code() == "NoSuchKey" => Err(ApiError::no_version()),
+            result => result,
+        };
     }
 
     let resource = Resource::Object(service.buckets.owner, bucket, key);

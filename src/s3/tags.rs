@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::object::edit::Annotation;
+use http1::HeaderMap;
 use s3s::xml::{DeResult, Deserializer};
 use s3s::{S3Response, dto};
 
@@ -12,6 +13,7 @@ use super::errors::{ApiError, api_error};
 use super::read::{find_object, parse_version_id};
 use super::request::{Call, Request};
 use super::response::OperationResult;
+use super::versions::set_version_id;
 
 /// Most tags of an object. All four limits are those of S3.
 const MAX_OF_OBJECT: usize = 10;
@@ -132,16 +134,14 @@ pub(super) async fn get_object_tagging(
         input.version_id.as_deref(),
     )
     .await?;
-    // A version id is derived from `written`, the timestamp of the upload. An object that does not
-    // store it gets no id in the response.
-    let version_id = object
-        .written
-        .is_some()
-        .then(|| object.version_id().to_string());
-    Ok(S3Response::new(dto::GetObjectTaggingOutput {
+    let mut headers = HeaderMap::new();
+    let config = call.local_config(&input.bucket)?;
+    set_version_id(&mut headers, &config, object.version_id());
+    let output = dto::GetObjectTaggingOutput {
         tag_set: tag_set(object.tags.0),
-        version_id,
-    }))
+        version_id: None,
+    };
+    Ok(S3Response::with_headers(output, headers))
 }
 
 pub(super) async fn put_object_tagging(

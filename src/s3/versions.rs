@@ -61,7 +61,7 @@ impl Call {
     }
 
     /// Changes the tags, the ACL or a lock of the version with that id, or of the current version
-    /// if there is no id.
+    /// if there is no id. The response names the version.
     pub(super) async fn annotate<T: Default>(
         &self,
         bucket: &Bucket,
@@ -85,8 +85,21 @@ impl Call {
                 return Err(delete_marker_error(id));
             }
         }
-        result?;
-        Ok(empty())
+        let written = result?;
+
+        let mut response = empty();
+        if let Some(id) = version.or_else(|| self.id_if_current(&written)) {
+            set_version_id(&mut response.headers, &bucket.config, id);
+        }
+        Ok(response)
+    }
+
+    /// Returns the version id of the object that a write has changed. Returns `None` if it cannot
+    /// be read, or if a later write has replaced it. The write has succeeded all the same.
+    fn id_if_current(&self, written: &Written) -> Option<ObjectVersionId> {
+        let current = self.service.find_live(written.blob).ok()??;
+        let object = current.payload.object()?;
+        (current.version == written.version).then(|| object.version_id())
     }
 
     /// Returns the headers about a version that the request reads: its id, its expiry, its
@@ -99,13 +112,7 @@ impl Call {
         date: WallTime,
     ) -> HeaderMap {
         let mut headers = self.storage_headers(config, object, payload, date);
-        if config.versioning.is_some() {
-            set_header(
-                &mut headers,
-                "x-amz-version-id",
-                &object.version_id().to_string(),
-            );
-        }
+        set_version_id(&mut headers, config, object.version_id());
         if let Some(Retention { mode, until }) = object.retention {
             set_header(&mut headers, "x-amz-object-lock-mode", mode.name());
             set_header(
@@ -226,6 +233,14 @@ impl Call {
             ));
         }
         Ok(Some(Retention { mode, until }))
+    }
+}
+
+/// Names the version that a request has read or annotated, unless its bucket has never had
+/// versioning.
+pub(super) fn set_version_id(headers: &mut HeaderMap, config: &BucketConfig, id: ObjectVersionId) {
+    if config.versioning.is_some() {
+        set_header(headers, "x-amz-version-id", &id.to_string());
     }
 }
 

@@ -54,6 +54,22 @@ class Objects(WithBucket):
         upload = self.at | {"UploadId": self.a.s3.create_multipart_upload(**self.at)["UploadId"]}
         self.refused("InvalidArgument", self.a.s3.upload_part_copy, **upload, PartNumber=1, CopySource=self.at, CopySourceRange="bytes=1-5")
 
+    def test_requests_for_tags_name_their_version_if_the_bucket_has_versioning(self):
+        s3, tags = self.a.s3, {"TagSet": [{"Key": "a", "Value": "b"}]}
+
+        def named(**version):
+            at = self.at | version
+            answers = s3.put_object_tagging(**at, Tagging=tags), s3.get_object_tagging(**at), s3.delete_object_tagging(**at)
+            return {answer.get("VersionId") for answer in answers}
+
+        self.refused("NoSuchVersion", self.read, VersionId="null")
+        s3.put_object(**self.at)
+        self.assertEqual(named(), {None})
+        s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+        self.assertEqual(named(), {"null"})
+        first, second = (s3.put_object(**self.at)["VersionId"] for _ in range(2))
+        self.assertEqual((named(VersionId=first), named()), ({first}, {second}))
+
     def test_writes_obey_conditions_at_every_node(self):
         self.refused("NoSuchKey", self.a.s3.put_object, **self.at, IfMatch="*")
         tag = self.a.s3.put_object(**self.at, Body=b"1", IfNoneMatch="*")["ETag"]
