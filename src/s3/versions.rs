@@ -76,14 +76,19 @@ impl Call {
         };
         let result = self.edit(bucket, key, action, &options).await;
 
-        // The edit treats a delete marker like an unknown version, but S3 has another error for it.
-        if let Err(Error::UnknownVersion) = result
-            && let Some(id) = version
-        {
-            let is_marker = self.service.find_version(&bucket.name, key, id)?.is_none();
-            if is_marker {
-                return Err(delete_marker_error(id));
+        // The edit treats a delete marker like a missing version, but S3 has another error for it.
+        let marker = match (&result, version) {
+            (Err(Error::UnknownVersion), Some(id)) => {
+                let found = self.service.find_version(&bucket.name, key, id)?;
+                found.is_none().then_some(id)
             }
+            (Err(Error::UnknownBlob | Error::Deleted(_)), None) => {
+                self.service.buckets.latest_marker(&bucket.name, key)?
+            }
+            _ => None,
+        };
+        if let Some(id) = marker {
+            return Err(delete_marker_error(id));
         }
         let written = result?;
 

@@ -69,6 +69,8 @@ class Objects(WithBucket):
         self.assertEqual(named(), {"null"})
         first, second = (s3.put_object(**self.at)["VersionId"] for _ in range(2))
         self.assertEqual((named(VersionId=first), named()), ({first}, {second}))
+        s3.delete_object(**self.at)
+        self.refused("MethodNotAllowed", s3.put_object_tagging, **self.at, Tagging=tags)
 
     def test_writes_obey_conditions_at_every_node(self):
         self.refused("NoSuchKey", self.a.s3.put_object, **self.at, IfMatch="*")
