@@ -28,7 +28,7 @@ use super::conditions::write_options;
 use super::errors::{ApiError, api_error};
 use super::read::{delete_marker_error, find_object, parse_version_id};
 use super::request::Call;
-use super::response::{OperationResult, empty, set_header};
+use super::response::{OperationResult, document, empty, set_header};
 use super::{wall_time, whole_seconds};
 
 /// The longest default retention, in years, as in S3.
@@ -318,9 +318,7 @@ pub(super) async fn get_object_lock_configuration(
         object_lock_enabled: Some(dto::ObjectLockEnabled::from_static("Enabled")),
         rule: settings.default_retention.map(default_retention_to_s3),
     };
-    Ok(S3Response::new(dto::GetObjectLockConfigurationOutput {
-        object_lock_configuration: Some(configuration),
-    }))
+    document::response("ObjectLockConfiguration", &configuration)
 }
 
 fn default_retention_to_s3(retention: DefaultRetention) -> dto::ObjectLockRule {
@@ -426,11 +424,11 @@ pub(super) async fn get_object_retention(
 
     let retain_until_date =
         dto::Timestamp::parse(dto::TimestampFormat::DateTime, &rfc3339(until)).ok();
-    let retention = Some(dto::ObjectLockRetention {
+    let retention = dto::ObjectLockRetention {
         mode: Some(mode.name().to_owned().into()),
         retain_until_date,
-    });
-    Ok(S3Response::new(dto::GetObjectRetentionOutput { retention }))
+    };
+    document::response("Retention", &retention)
 }
 
 /// Replaces the retention of a version. A request without a mode and a date removes it.
@@ -470,9 +468,7 @@ pub(super) async fn get_object_legal_hold(
     let status = Some(dto::ObjectLockLegalHoldStatus::from_static(hold_status(
         is_on,
     )));
-    Ok(S3Response::new(dto::GetObjectLegalHoldOutput {
-        legal_hold: Some(dto::ObjectLockLegalHold { status }),
-    }))
+    document::response("LegalHold", &dto::ObjectLockLegalHold { status })
 }
 
 pub(super) async fn put_object_legal_hold(

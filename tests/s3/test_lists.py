@@ -80,3 +80,11 @@ class Lists(WithBucket):
         self.a.s3.put_object(**self.at, Body=b"x", ChecksumAlgorithm="CRC32")
         for requested, expected in {"ObjectSize, ETag": "ETag ObjectSize", "StorageClass,Checksum": "Checksum StorageClass"}.items():
             self.assertEqual(names(document(f"{self.url}?attributes=", headers={"x-amz-object-attributes": requested})), expected)
+
+    def test_the_documents_about_locks_have_the_namespace_of_s3(self):
+        self.a.s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+        self.a.s3.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+        self.a.s3.put_object(**self.at, ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate="2090-01-01", ObjectLockLegalHoldStatus="ON")
+        for target, root in {"?object-lock=": "ObjectLockConfiguration", "/key?retention=": "Retention", "/key?legal-hold=": "LegalHold"}.items():
+            url = f"{self.a.url}/{self.bucket}{target}"
+            self.assertIn(f'<{root} xmlns="http://s3.amazonaws.com/doc/2006-03-01/">'.encode(), send("GET", url, headers=signed("GET", url)).data)

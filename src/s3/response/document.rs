@@ -7,6 +7,8 @@
 //! 2. Versions and delete markers are one sequence, sorted by key and then from the newest to the
 //!    oldest. A client that meets a key twice acts on it twice.
 //! 3. A script that cuts a value out of a result finds it at the same place as at other servers.
+//!
+//! It also writes the documents about locks, to which `s3s` gives no namespace.
 
 use gossip_cdn_service::Error;
 use s3s::dto;
@@ -53,8 +55,8 @@ pub(crate) fn response<T: Default>(root: &str, content: &impl Element) -> Operat
     Ok(Substitute::Document(xml.into()).into_response())
 }
 
-/// Implements [`Element`] for types that `s3s` writes as text.
-macro_rules! texts {
+/// Implements [`Element`] for types whose content `s3s` writes correctly.
+macro_rules! delegated {
     ($($type:ty),*) => {
         $(impl Element for $type {
             fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
@@ -93,7 +95,7 @@ fn write_all<'a, T: Element + 'a>(
     Ok(())
 }
 
-texts!(
+delegated!(
     String,
     bool,
     i32,
@@ -102,6 +104,9 @@ texts!(
     dto::ChecksumType,
     dto::EncodingType,
     dto::StorageClass,
+    dto::ObjectLockConfiguration,
+    dto::ObjectLockLegalHold,
+    dto::ObjectLockRetention,
     dto::ObjectStorageClass,
     dto::ObjectVersionStorageClass
 );
