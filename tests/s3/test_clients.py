@@ -75,6 +75,16 @@ class Clients(WithBucket):
         self.shell("rclone --retries 1 --s3-provider Other --s3-env-auth --s3-endpoint http://{}", script)
         self.refused("NoSuchBucket", self.keys)
 
+    def test_rclone_copies_all_versions_that_were_written_in_one_second(self):
+        self.a.s3.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+        # rclone names the earlier versions by their dates. So write until two of them share a second.
+        seconds = []
+        while len(set(seconds[:-1])) == len(seconds[:-1]):
+            self.a.s3.put_object(**self.at, Body=str(len(seconds)))
+            seconds.append(self.a.s3.head_object(**self.at)["LastModified"])
+        self.shell("rclone --retries 1 --s3-provider Other --s3-env-auth --s3-endpoint http://{}", "b copy --s3-versions :s3:$B back")
+        self.assertEqual(sorted(int(file.read_text()) for file in (self.folder / "back").iterdir()), [*range(len(seconds))])
+
     def test_s3cmd(self):
         script = """
             for f in five twenty; do a put $f s3://$B/; b get --force s3://$B/$f back; cmp $f back; done
