@@ -149,6 +149,7 @@ class Directly(switch.WithMinio):
         try:
             yield node
         finally:
+            node.s3.close()
             node.destroy()
 
     def run_import(self, *flags, **fault):
