@@ -309,7 +309,10 @@ impl Merge<'_> {
         if self.target.is_dry_run {
             return Ok(());
         }
-        let target_document = self.target.setting(name).await?;
+        // No error here is a refusal of the setting. The import must not end without this record,
+        // because the next one would take the setting for a client's.
+        let result = self.target.setting(name).await;
+        let target_document = result.map_err(|error| S3Error::other(error.text))?;
         set_hash(&mut self.state.settings, name, &target_document);
         set_hash(&mut self.state.source_settings, name, source_document);
         self.target.store_state(&self.state).await
