@@ -182,6 +182,7 @@ class Directly(switch.WithMinio):
                     self.assertGreater(len(first.requests), at)
                     self.assert_shows_nothing_wrong(node)
                     disturbed += "the import has ended" not in first.stderr or losses(first) != losses(clean)
+                    self.assertNotIn("changed or deleted here", first.stdout)
                     further = self.run_import("--bucket=one")
                     said = first.stdout + first.stderr + further.stderr
                     self.assertEqual(losses(further), losses(clean), said)

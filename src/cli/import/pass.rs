@@ -412,8 +412,15 @@ impl Pass<'_> {
             });
         }
 
-        // Any other 412 comes from the target, which refuses to overwrite what one of its own
-        // clients has written.
+        // The target takes no version twice, so it refuses the retry of a write whose response was
+        // lost. Taking that version for missing would put the earlier ones above it.
+        if error.has_any_status(&[412]) && self.has_arrived(step).await? {
+            self.count(step);
+            return Ok(Progress::Done);
+        }
+
+        // Any other 412 comes from the target too, which refuses to overwrite what one of its
+        // own clients has written.
         if error.has_any_status(&[412]) {
             self.on_client_change(key);
             return Ok(if insertion.is_some() {
@@ -503,6 +510,18 @@ impl Pass<'_> {
         let losses = Box::pin(self.copier.copy(version, insertion)).await?;
         self.findings.losses.borrow_mut().extend(losses);
         Ok(())
+    }
+
+    /// Returns whether the target has the version that `step` copies.
+    async fn has_arrived(&self, step: Step<'_>) -> Result<bool, S3Error> {
+        match step {
+            Step::Add(original) | Step::Reorder { original, .. } => {
+                // Any version can have the id `null`.
+                let has_own_id = original.identity.id != ObjectVersionId::Null;
+                Ok(has_own_id && self.copier.target.has_version(original).await?)
+            }
+            Step::Keep(_) | Step::Annotate { .. } | Step::Remove(_) => Ok(false),
+        }
     }
 
     /// Returns whether `step` needs a version that the source no longer has.

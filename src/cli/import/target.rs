@@ -186,6 +186,20 @@ impl<'a> TargetBucket<'a> {
         }
     }
 
+    /// Returns whether the key of `version` has a version or a delete marker with its id.
+    pub(super) async fn has_version(&self, version: &ComparedVersion) -> Result<bool, S3Error> {
+        let id = version.identity.id.to_string();
+        let request = || self.request(Method::HEAD, &version.key, &[("versionId", &id)]);
+        let head = async || self.success(0, request().send()).await;
+        match with_retries(head).await {
+            Ok(_) => Ok(true),
+            // That is the answer for a delete marker.
+            Err(error) if error.has_any_status(&[405]) => Ok(true),
+            Err(error) if error.has_any_status(&[404]) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the document of the setting `name`, or an empty string if the setting or the bucket
     /// does not exist.
     pub(super) async fn setting(&self, name: &str) -> Result<String, S3Error> {
