@@ -587,7 +587,8 @@ impl Buckets {
         }
         let owner = self.owner_settings()?;
         let encryption = &self.blobs.encryption;
-        let consequences = changes_of_bucket(encryption, &owner, name, before, after);
+        let mut consequences = changes_of_bucket(encryption, &owner, name, before, after);
+        consequences.extend(self.blobs.changes_of_upload_links(name, before, after)?);
         self.blobs.accept(review, consequences)?;
 
         let before = encryption.facts_of_bucket(&owner, name, before);

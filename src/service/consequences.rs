@@ -12,6 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `bucket`, `site`, `owner`, `credentials` | the facts of each kind of settings |
+//! | `upload_links` | what the settings of a bucket do to the links that upload into it |
 //! | `review` | which consequences need a confirmation |
 //! | `authors` | who has made each fact |
 //! | `grants` | the list of who can reach what |
@@ -25,6 +26,7 @@ mod review;
 mod site;
 #[cfg(test)]
 mod tests;
+mod upload_links;
 
 use std::collections::BTreeSet;
 

@@ -137,15 +137,20 @@ impl Blobs {
         if matches!(may, Ok(true)) {
             return list;
         }
-        for (topic, noun) in [(Topic::Link, "link"), (Topic::AccessLog, "access log")] {
-            let is_hidden = |it: &mut Consequence| it.topic == topic && it.effect == Effect::Ends;
+        for (topic, effect, verb, noun) in [
+            (Topic::Link, Effect::Exposes, "reopens", "link"),
+            (Topic::Link, Effect::Changes, "changes", "link"),
+            (Topic::Link, Effect::Ends, "ends", "link"),
+            (Topic::AccessLog, Effect::Ends, "ends", "access log"),
+        ] {
+            let is_hidden = |it: &mut Consequence| it.topic == topic && it.effect == effect;
             let count = list.extract_if(.., is_hidden).count();
             if count > 0 {
                 list.push(Consequence {
-                    effect: Effect::Ends,
+                    effect,
                     topic,
                     path: String::new(),
-                    text: format!("ends {}", counted(count, noun)),
+                    text: format!("{verb} {}", counted(count, noun)),
                 });
             }
         }
@@ -167,5 +172,7 @@ impl Service {
 }
 
 fn takes_access_away(consequence: &Consequence) -> bool {
-    consequence.effect == Effect::Ends && consequence.topic != Topic::Protection
+    // Making a folder private lets its links upload again, and must never be refused for that.
+    consequence.topic == Topic::Link
+        || (consequence.effect == Effect::Ends && consequence.topic != Topic::Protection)
 }

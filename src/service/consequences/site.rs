@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::bucket::site::{
 };
 use gossip_cdn_schema::site::Series;
 
-use super::{Consequence, Fact, Kind, Topic, link_fact, server_of};
+use super::{Consequence, Fact, Kind, Topic, server_of};
 use crate::{Error, Service};
 
 /// Returns the facts of the site `name`.
@@ -168,8 +168,8 @@ fn may_overlap(one: &SiteRule, other: &SiteRule) -> bool {
 
 impl Service {
     /// Returns what giving the bucket `name` the settings `site` does to things outside those
-    /// settings. A first site stops the links that upload into the bucket. A site that no longer
-    /// uses its releases loses their passwords, unless its rules have them too.
+    /// settings. A site that no longer uses its releases loses their passwords, unless its rules
+    /// have them too.
     pub async fn side_effects_of_site(
         &self,
         name: &str,
@@ -177,10 +177,7 @@ impl Service {
     ) -> Result<Vec<Consequence>, Error> {
         let bucket = self.buckets.bucket(name)?;
         let Some(old_site) = bucket.and_then(|bucket| bucket.config.site) else {
-            let mut links = self.links_into(name).await?;
-            links.retain(|link| link.quota.is_some());
-            let facts = links.iter().map(link_fact);
-            return Ok(facts.filter_map(|fact| fact.ends()).collect());
+            return Ok(Vec::new());
         };
         if site.uses_releases() == old_site.uses_releases() {
             return Ok(Vec::new());
