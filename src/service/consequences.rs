@@ -61,6 +61,8 @@ enum Kind {
     Grant,
     /// Somebody is kept from something.
     Restriction,
+    /// Requests go elsewhere. That may give somebody more, or less.
+    Route,
     /// Files are deleted.
     Deletion,
     /// Files are protected. The number grows with the protection, and 0 means none.
@@ -103,6 +105,7 @@ impl Fact {
         match self.kind {
             Kind::Grant => Some(self.consequence(Effect::Exposes, "grants")),
             Kind::Restriction => Some(self.consequence(Effect::Ends, "adds")),
+            Kind::Route => Some(self.consequence(Effect::Changes, "adds")),
             Kind::Deletion => Some(self.consequence(Effect::Deletes, "starts")),
             Kind::Safeguard(_) => None,
         }
@@ -113,6 +116,7 @@ impl Fact {
         match self.kind {
             Kind::Safeguard(0) => None,
             Kind::Restriction => Some(self.consequence(Effect::Exposes, "lifts")),
+            Kind::Route => Some(self.consequence(Effect::Changes, "ends")),
             Kind::Grant | Kind::Deletion | Kind::Safeguard(_) => {
                 Some(self.consequence(Effect::Ends, "ends"))
             }

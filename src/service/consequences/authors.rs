@@ -11,7 +11,7 @@ use crate::blobs::Blobs;
 impl Fact {
     /// Returns whether this fact gives or deletes something. Only such a fact has an author.
     pub(super) fn is_active(&self) -> bool {
-        matches!(self.kind, Kind::Grant | Kind::Deletion)
+        matches!(self.kind, Kind::Grant | Kind::Route | Kind::Deletion)
     }
 
     /// Returns whether this restriction may apply to something that `grant` gives.

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::site::site_facts;
-use super::{Consequence, Fact, Kind, Topic, compare};
+use super::{Consequence, Effect, Fact, Kind, Topic, compare};
 use crate::encryption::Encryption;
 
 /// Returns the consequences of changing the settings of the bucket `name` from `before` to `after`.
@@ -27,9 +27,10 @@ pub(crate) fn changes_of_bucket(
         &encryption.facts_of_bucket(owner, name, before),
         &encryption.facts_of_bucket(owner, name, after),
     );
-    // A password guards nothing before its site begins, or after that has ended.
+    // A rule guards and routes nothing before its site begins, or after that has ended.
     if before.site.is_none() || after.site.is_none() {
-        consequences.retain(|consequence| consequence.topic != Topic::Guard);
+        let is_route = |it: &Consequence| it.topic == Topic::Site && it.effect == Effect::Changes;
+        consequences.retain(|it| it.topic != Topic::Guard && !is_route(it));
     }
     consequences
 }

@@ -131,7 +131,7 @@ fn add_rule(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRul
     if let Some(routing) = routing_of(rule) {
         let detail = (routing, overriding(|it| routing_of(it).is_some()));
         let text = format!("the rule for {place}");
-        facts.push(fact(Kind::Grant, Topic::Site, site, text).with_detail(detail));
+        facts.push(fact(Kind::Route, Topic::Site, site, text).with_detail(detail));
     }
 }
 
