@@ -1,8 +1,8 @@
 //! The `key` command: issues, lists and revokes access keys.
 
+pub(crate) mod audit;
 mod ending;
 mod identities;
-pub(crate) mod review;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
@@ -257,7 +257,7 @@ fn key_table(keys: Vec<AccessKeyResponse>) -> String {
                 Some(successor) => format!("{}, rotated to {successor}", key.state.name()),
                 None => key.state.name().to_owned(),
             },
-            review::to_the_second(key.last_used.as_deref()),
+            audit::to_the_second(key.last_used.as_deref()),
             usage,
         ]);
     }

@@ -5,7 +5,7 @@ use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::owner::dns::DomainSettings;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_schema::site::dns::DomainChange;
-use gossip_cdn_service::consequences::Review;
+use gossip_cdn_service::admin::consequences::Consent;
 use gossip_cdn_service::{Error, Service};
 
 use crate::domain::Domain;
@@ -49,7 +49,7 @@ pub fn check(service: &Service, settings: &OwnerSettings) -> Result<(), Error> {
 /// Adds or changes a domain. Nothing is saved unless the result passes [`check`].
 pub async fn change_domain(
     service: &Service,
-    review: &Review,
+    consent: &Consent,
     name: &str,
     change: &DomainChange,
 ) -> Result<(), Error> {
@@ -58,7 +58,7 @@ pub async fn change_domain(
         apply_change(domain, change)?;
         check(service, settings)
     };
-    service.change_owner_settings(review, apply).await
+    service.change_owner_settings(consent, apply).await
 }
 
 /// Applies a change to the settings of a domain. Fails if it removes a record or a range that does
@@ -90,7 +90,7 @@ fn apply_change(domain: &mut DomainSettings, change: &DomainChange) -> Result<()
 }
 
 /// Removes a domain. The name servers then refuse all queries for it.
-pub async fn remove_domain(service: &Service, review: &Review, name: &str) -> Result<(), Error> {
+pub async fn remove_domain(service: &Service, consent: &Consent, name: &str) -> Result<(), Error> {
     let apply = |settings: &mut OwnerSettings| {
         if settings.domains.remove(name).is_none() {
             let why = format!("There is no domain {name}. `gossip-cdn dns ls` lists the domains.");
@@ -98,7 +98,7 @@ pub async fn remove_domain(service: &Service, review: &Review, name: &str) -> Re
         }
         Ok(())
     };
-    service.change_owner_settings(review, apply).await
+    service.change_owner_settings(consent, apply).await
 }
 
 /// Takes a node of the owner out of the DNS answers, or puts it back. Only a known node can be
@@ -121,7 +121,7 @@ pub async fn withhold(service: &Service, node: NodeId, is_withheld: bool) -> Res
         Ok(())
     };
     service
-        .change_owner_settings(&Review::by_node(), apply)
+        .change_owner_settings(&Consent::by_node(), apply)
         .await
 }
 

@@ -9,10 +9,10 @@
 //!    [`finish`] replaces the response with an error. A client without a key cannot reach any
 //!    route that changes something, except those that upload and delete an object.
 
+mod consent;
 mod cookies;
 pub(crate) mod may;
 pub(crate) mod oidc;
-mod review;
 mod watched;
 
 use std::ops::Range;
@@ -38,8 +38,8 @@ use gossip_cdn_service::auth::{Exposure, Identity, LinkVisit, Principal, Resourc
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
+pub(crate) use self::consent::{consent, consent_naming, note_routine};
 use self::may::Target as _;
-pub(crate) use self::review::{note_routine, review, review_naming};
 pub(crate) use self::watched::Watched;
 use crate::errors::problem;
 use crate::key_path::KeyPath;
@@ -312,7 +312,7 @@ pub(crate) fn finish(request: &HttpRequest, response: &mut HttpResponse) {
         }
     }
     cookies::set_cookie(request, response);
-    review::note_consequences(request);
+    consent::note_consequences(request);
 
     if status == StatusCode::PRECONDITION_FAILED {
         if may_read_target(request) {

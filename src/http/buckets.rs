@@ -21,9 +21,9 @@ use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::size::Size;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::request;
+use gossip_cdn_service::admin::consequences::Naming;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
-use gossip_cdn_service::consequences::Naming;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_store::{KeyQuery, ListedObject};
 use serde::Deserialize;
@@ -264,7 +264,7 @@ pub(crate) async fn make_bucket(
     }
     let is_new = service
         .buckets
-        .make(&auth::review(&request), &name, |config| {
+        .make(&auth::consent(&request), &name, |config| {
             config.is_eventual = is_eventual
         })
         .await?;
@@ -308,15 +308,15 @@ pub(crate) async fn change_bucket(
     }
     check_consistency(&service, change.consistency)?;
     let apply = |config: &mut BucketConfig| change.apply(&name, config);
-    let review = auth::review(&request);
+    let consent = auth::consent(&request);
     if change.dry_run == Some(true) {
         auth::note_routine(&request);
         service
             .buckets
-            .check_configure(&review, &name, apply)
+            .check_configure(&consent, &name, apply)
             .await?;
     } else {
-        service.buckets.configure(&review, &name, apply).await?;
+        service.buckets.configure(&consent, &name, apply).await?;
     }
     Ok(HttpResponse::Ok().json(describe_by_name(&request, &service, &name)?))
 }
@@ -350,8 +350,8 @@ pub(crate) async fn remove_bucket(
     if !query.dry_run {
         audit_bucket(&request, &name);
     }
-    let review = auth::review_naming(&request, Naming::Settings);
-    Box::pin(service.remove_bucket(&review, &name, query.dry_run)).await?;
+    let consent = auth::consent_naming(&request, Naming::Settings);
+    Box::pin(service.remove_bucket(&consent, &name, query.dry_run)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

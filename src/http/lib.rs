@@ -288,8 +288,8 @@ fn mount_access(routes: &mut Routes<'_>) {
     routes.add(access_keys::list_access_keys);
     routes.add(access_keys::revoke);
     routes.add(access_keys::rotate);
-    routes.add(access_keys::review::list_grants);
-    routes.add(access_keys::review::search_trail);
+    routes.add(access_keys::audit::list_grants);
+    routes.add(access_keys::audit::search_trail);
     routes.add(access_keys::whoami);
     routes.add(access_keys::begin_session);
     routes.add(access_keys::end_session);

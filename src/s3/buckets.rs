@@ -15,9 +15,9 @@ use gossip_cdn_protocol::model::object::{Acl, check_place};
 use gossip_cdn_schema::buckets::import::SOURCE_HEADER;
 use gossip_cdn_schema::headers::IGNORES_ACLS;
 use gossip_cdn_server::request::{self, note};
+use gossip_cdn_service::admin::consequences::Consent;
 use gossip_cdn_service::auth::{Principal, Resource};
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
-use gossip_cdn_service::consequences::Review;
 use gossip_cdn_service::{Error, Service};
 use http1::HeaderMap;
 use s3s::{S3Response, dto};
@@ -112,11 +112,11 @@ impl Call {
         });
     }
 
-    /// Notes the consequences that `review` has accepted, for the audit trail and the response.
-    fn note_consequences(&self, review: &Review) {
+    /// Notes the consequences that `consent` has accepted, for the audit trail and the response.
+    fn note_consequences(&self, consent: &Consent) {
         note(&self.request.http, |details| {
-            details.consequences = review.accepted();
-            details.shown = self.service.consequences_for_author(review);
+            details.consequences = consent.accepted();
+            details.shown = self.service.consequences_for_author(consent);
         });
     }
 
@@ -138,10 +138,10 @@ impl Call {
         }
         self.audit(summary);
         self.audit_settings(bucket);
-        let review = Review::unasked(&self.principal);
+        let consent = Consent::unasked(&self.principal);
         let buckets = &self.service.buckets;
-        let result = buckets.configure(&review, bucket, infallible_change).await;
-        self.note_consequences(&review);
+        let result = buckets.configure(&consent, bucket, infallible_change).await;
+        self.note_consequences(&consent);
         result?;
         Ok(empty())
     }
@@ -234,10 +234,14 @@ pub(super) async fn create_bucket(
     if call.service.buckets.bucket(name)?.is_none() {
         call.audit_settings(name);
     }
-    let review = Review::unasked(&call.principal);
-    let is_new = call.service.buckets.make(&review, name, initialize).await?;
+    let consent = Consent::unasked(&call.principal);
+    let is_new = call
+        .service
+        .buckets
+        .make(&consent, name, initialize)
+        .await?;
     if is_new {
-        call.note_consequences(&review);
+        call.note_consequences(&consent);
     } else {
         let config = call.bucket(name).await?.config;
         let lacks_public_access = is_public && !config.public_prefixes(name).contains("");
@@ -287,9 +291,9 @@ pub(super) async fn delete_bucket(
     input: dto::DeleteBucketInput,
 ) -> OperationResult<dto::DeleteBucketOutput> {
     call.audit_settings(&input.bucket);
-    let review = Review::unasked(&call.principal);
-    let result = Box::pin(call.service.remove_bucket(&review, &input.bucket, false)).await;
-    call.note_consequences(&review);
+    let consent = Consent::unasked(&call.principal);
+    let result = Box::pin(call.service.remove_bucket(&consent, &input.bucket, false)).await;
+    call.note_consequences(&consent);
     result?;
     Ok(empty())
 }

@@ -1,7 +1,7 @@
 //! Request and response types for access keys and shared links.
 
+pub mod audit;
 pub mod consequences;
-pub mod review;
 
 use gossip_cdn_model::grant::Secret;
 use serde::{Deserialize, Serialize};

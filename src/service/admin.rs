@@ -10,9 +10,13 @@
 //! | `time` | the operator's confirmation of a time that is in doubt |
 //! | `secret` | the settings that all nodes of an owner need |
 //! | [`access_logs`], `owner_settings` | access logs; the record that stores their settings |
+//! | [`consequences`] | what a change exposes, deletes and ends; who can reach what |
+//! | [`audit`] | the trail of changes, sign-ins and deletes |
 
 pub mod access_logs;
+pub mod audit;
 mod changes;
+pub mod consequences;
 pub mod disks;
 mod invitations;
 mod map;

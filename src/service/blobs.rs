@@ -35,7 +35,7 @@ pub use self::put::{Arrived, Shape};
 pub(crate) use self::recent::RecentUploads;
 pub use self::write::WriteOptions;
 use crate::Settings;
-use crate::audit::Trail;
+use crate::admin::audit::Trail;
 use crate::auth::Authorizer;
 use crate::barriers::Barriers;
 use crate::encryption::Encryption;

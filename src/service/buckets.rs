@@ -43,10 +43,10 @@ pub(crate) use self::config::check_public_name;
 use self::config::{check_change, initial_config};
 pub use self::objects::RequiredBucket;
 use crate::admin::access_logs;
+use crate::admin::consequences::{Consent, Consequence, changes_of_bucket};
 use crate::auth::{Authorizer, Denial, Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::{Blobs, WriteOptions};
-use crate::consequences::{Consequence, Review, changes_of_bucket};
 use crate::webhooks::check_use;
 use crate::{Error, Service};
 
@@ -142,19 +142,19 @@ impl Service {
     /// nothing, and fails only if it would fail for an empty bucket too.
     pub async fn remove_bucket(
         &self,
-        review: &Review,
+        consent: &Consent,
         name: &str,
         is_dry_run: bool,
     ) -> Result<(), Error> {
         self.barriers.pass().await?;
         let bucket = self.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?;
         self.buckets
-            .check_remove(&review.author, &bucket, !is_dry_run)?;
-        self.accept(review, self.consequences_of_removing(name).await?)?;
+            .check_remove(&consent.author, &bucket, !is_dry_run)?;
+        self.accept(consent, self.consequences_of_removing(name).await?)?;
         if is_dry_run {
             return Ok(());
         }
-        self.buckets.remove(&review.author, name).await
+        self.buckets.remove(&consent.author, name).await
     }
 
     /// Lists the buckets in which the principal's key has a right, as fresh as the request needs.
@@ -420,7 +420,7 @@ impl Buckets {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if self.bucket(name)?.is_none() {
-                Box::pin(self.make(&Review::unasked(author), name, |_| ())).await?;
+                Box::pin(self.make(&Consent::unasked(author), name, |_| ())).await?;
             }
             Ok(())
         })
@@ -430,11 +430,11 @@ impl Buckets {
     /// settings. Returns whether it is new.
     pub async fn make(
         &self,
-        review: &Review,
+        consent: &Consent,
         name: &str,
         change: impl Fn(&mut BucketConfig),
     ) -> Result<bool, Error> {
-        let author = &review.author;
+        let author = &consent.author;
         // Some clients create their bucket before every upload. An eventual bucket must accept
         // uploads in a minority, so it skips the barrier.
         if self.blobs.barriers.is_strong(Resource::Bucket(name))? {
@@ -447,7 +447,7 @@ impl Buckets {
         check_may_create(&self.blobs.authorizer, author, name)?;
         let cost = RECORD_OVERHEAD + name.len() as u64;
         self.blobs.quotas.charge(author, cost).await?;
-        self.write_first_settings(review, name, change).await
+        self.write_first_settings(consent, name, change).await
     }
 
     /// Returns the incarnation of a bucket. If the bucket has objects but no settings, and thus no
@@ -466,7 +466,7 @@ impl Buckets {
     /// settings. Returns whether it wrote them.
     async fn write_first_settings(
         &self,
-        review: &Review,
+        consent: &Consent,
         name: &str,
         change: impl Fn(&mut BucketConfig),
     ) -> Result<bool, Error> {
@@ -488,7 +488,7 @@ impl Buckets {
             let is_provisional = is_first_of_its_name && config == defaults;
             Ok(SettingsEdit::Write(BucketSettings {
                 is_provisional,
-                authors: self.review(review, name, &defaults, &config, None)?,
+                authors: self.accept_change(consent, name, &defaults, &config, None)?,
                 ..BucketSettings::new(name, new_incarnation()?, config)
             }))
         };
@@ -499,7 +499,7 @@ impl Buckets {
     /// written.
     pub async fn configure(
         &self,
-        review: &Review,
+        consent: &Consent,
         name: &str,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
@@ -507,7 +507,7 @@ impl Buckets {
         let decide = |record: &Record| {
             let bucket = Bucket::from_record(&self.store, self.owner, name, record)?
                 .ok_or(Error::UnknownBucket)?;
-            self.plan_change(review, &bucket, &change)
+            self.plan_change(consent, &bucket, &change)
         };
         self.edit_settings(name, decide)
             .await
@@ -519,13 +519,13 @@ impl Buckets {
     /// nothing.
     pub async fn check_configure(
         &self,
-        review: &Review,
+        consent: &Consent,
         name: &str,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.blobs.barriers.pass().await?;
         let bucket = self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        self.plan_change(review, &bucket, change)?;
+        self.plan_change(consent, &bucket, change)?;
         Ok(())
     }
 
@@ -538,20 +538,20 @@ impl Buckets {
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<Vec<Consequence>, Error> {
         self.blobs.barriers.pass().await?;
-        let review = Review::by_node();
-        self.check_configure_of(&review, &self.bucket_or_new(name)?, change)?;
-        Ok(review.accepted())
+        let consent = Consent::by_node();
+        self.check_configure_of(&consent, &self.bucket_or_new(name)?, change)?;
+        Ok(consent.accepted())
     }
 
     /// Fails if [`Self::configure`] would refuse the change of a bucket that is like `bucket`.
     /// Writes nothing.
     pub fn check_configure_of(
         &self,
-        review: &Review,
+        consent: &Consent,
         bucket: &Bucket,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        match self.plan_change(review, bucket, change)? {
+        match self.plan_change(consent, bucket, change)? {
             SettingsEdit::WriteIfEmpty(_) => {
                 self.check_empty(&bucket.name).map_err(explain_mode_change)
             }
@@ -570,11 +570,11 @@ impl Buckets {
         }))
     }
 
-    /// Has `review` accept a change of the bucket `name` from `before` to `after`. Returns the
+    /// Has `consent` accept a change of the bucket `name` from `before` to `after`. Returns the
     /// authors of its grants afterwards, given those before.
-    fn review(
+    fn accept_change(
         &self,
-        review: &Review,
+        consent: &Consent,
         name: &str,
         before: &BucketConfig,
         after: &BucketConfig,
@@ -589,21 +589,21 @@ impl Buckets {
         let encryption = &self.blobs.encryption;
         let mut consequences = changes_of_bucket(encryption, &owner, name, before, after);
         consequences.extend(self.blobs.changes_of_upload_links(name, before, after)?);
-        self.blobs.accept(review, consequences)?;
+        self.blobs.accept(consent, consequences)?;
 
         let before = encryption.facts_of_bucket(&owner, name, before);
         let after = encryption.facts_of_bucket(&owner, name, after);
         let blob = self.id(name, "");
         Ok(self
             .blobs
-            .sign_facts(blob, authors, &review.author, &before, &after))
+            .sign_facts(blob, authors, &consent.author, &before, &after))
     }
 
     /// Applies `change` to a copy of the bucket's settings, checks the result, and returns the edit
     /// that would store it.
     fn plan_change(
         &self,
-        review: &Review,
+        consent: &Consent,
         bucket: &Bucket,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> Result<SettingsEdit, Error> {
@@ -625,7 +625,7 @@ impl Buckets {
         access_logs::check_settings(&owner, name, &config)?;
         check_use(
             &self.blobs.authorizer,
-            &review.author,
+            &consent.author,
             &owner,
             bucket,
             &config,
@@ -642,7 +642,8 @@ impl Buckets {
         };
         settings.validate().map_err(explain_invalid_settings)?;
         let authors = bucket.authors.as_ref();
-        settings.authors = self.review(review, name, &bucket.config, &settings.config, authors)?;
+        settings.authors =
+            self.accept_change(consent, name, &bucket.config, &settings.config, authors)?;
 
         if becomes_strong {
             Ok(SettingsEdit::WriteIfEmpty(settings))

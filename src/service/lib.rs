@@ -5,8 +5,6 @@
 //! so that no API can bypass a rule.
 //!
 //! - [`auth`]: authentication and authorization.
-//! - [`consequences`]: what a change of settings exposes, deletes and ends; who can reach what.
-//! - [`audit`]: the trail of changes, sign-ins and deletes.
 //! - [`quota`]: limits on what a bucket may hold and a key may write.
 //! - [`barriers`]: when a read must first bring the local store up to date.
 //! - [`read`]: finding a version and its bytes.
@@ -20,7 +18,8 @@
 //! - [`webhooks`]: the receivers of bucket events, and their queues.
 //! - [`messages`]: sending, listing and following messages.
 //! - [`pools`]: the limited resources that clients share.
-//! - [`admin`]: what operators see and change, such as the status, members and invitations.
+//! - [`admin`]: what operators see and change, such as the status and the members; the consequences
+//!   of changes, and the audit trail.
 //! - [`network`]: queries about other nodes, replication and capacity, and recovery from a lost
 //!   majority.
 //! - [`health`]: whether the files of the network have their copies.
@@ -30,13 +29,11 @@
 //! - [`backup`]: a consistent copy of the running node.
 
 pub mod admin;
-pub mod audit;
 pub mod auth;
 pub mod backup;
 pub mod barriers;
 pub mod blobs;
 pub mod buckets;
-pub mod consequences;
 pub mod encryption;
 mod error;
 pub mod health;

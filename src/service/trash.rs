@@ -43,8 +43,8 @@ use uuid::Uuid;
 use self::entries::MergedEntries;
 use self::nodes::Audience;
 pub(crate) use self::nodes::new_hold_id;
+use crate::admin::consequences::Consent;
 use crate::auth::{Principal, Resource};
-use crate::consequences::Review;
 use crate::read::thumbnails::{Thumbnail, thumbnail_of};
 use crate::{Error, Service};
 
@@ -102,14 +102,14 @@ impl Service {
     /// Sets that period for the files that are removed from now on.
     pub async fn set_trash_period(
         &self,
-        review: &Review,
+        consent: &Consent,
         period: TrashPeriod,
     ) -> Result<(), Error> {
         let change = |settings: &mut OwnerSettings| {
             settings.trash = Some(period);
             Ok(())
         };
-        self.change_owner_settings(review, change).await?;
+        self.change_owner_settings(consent, change).await?;
         self.blobs
             .make_visible(OwnerSettings::blob(self.buckets.owner))
             .await;

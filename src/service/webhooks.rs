@@ -20,9 +20,9 @@ use gossip_cdn_schema::setup::webhooks::{WebhookRequest, WebhookResponse};
 
 pub use self::delivery::deliver_events;
 pub use self::message::WebhookMessage;
+use crate::admin::consequences::Consent;
 use crate::auth::{Authorizer, Principal, Resource};
 use crate::buckets::{Bucket, BucketConfig};
-use crate::consequences::Review;
 use crate::{Error, Service};
 
 const MAX_WEBHOOKS: usize = 64;
@@ -115,8 +115,8 @@ impl Service {
     }
 
     /// Removes a webhook, unless a bucket uses it. The events that wait for it are dropped.
-    pub async fn remove_webhook(&self, review: &Review, name: &str) -> Result<(), Error> {
-        self.change_owner_settings(review, |settings| {
+    pub async fn remove_webhook(&self, consent: &Consent, name: &str) -> Result<(), Error> {
+        self.change_owner_settings(consent, |settings| {
             self.check_webhook_unused(name)?;
             settings
                 .webhooks
@@ -150,7 +150,7 @@ impl Service {
 
     /// Applies `change` to a webhook in the owner's settings, and stores them.
     async fn change_webhook(&self, name: &str, change: impl Fn(&mut Webhook)) -> Result<(), Error> {
-        self.change_owner_settings(&Review::by_node(), |settings| {
+        self.change_owner_settings(&Consent::by_node(), |settings| {
             let webhook = settings
                 .webhooks
                 .get_mut(name)

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use gossip_cdn_protocol::model::grant::identity::{Identities, Provider};
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_schema::setup::{RoleSetup, Setup};
+use gossip_cdn_service::admin::consequences::{compare, identity_facts};
 use gossip_cdn_service::auth::{check_identities, set_policy, set_role};
-use gossip_cdn_service::consequences::{compare, identity_facts};
 use gossip_cdn_service::{Error, Service};
 
 use crate::{Plan, in_entry};

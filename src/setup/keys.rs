@@ -9,8 +9,8 @@ use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, NEVER};
 use gossip_cdn_schema::setup::KeySetup;
 use gossip_cdn_schema::time::{parse_rfc3339, rfc3339};
+use gossip_cdn_service::admin::consequences::key_fact;
 use gossip_cdn_service::auth::{ChosenKey, KeyRequest, check_policy_names};
-use gossip_cdn_service::consequences::key_fact;
 use gossip_cdn_service::{Error, Service};
 
 use crate::buckets::parse_size;

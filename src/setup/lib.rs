@@ -29,10 +29,10 @@ use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_schema::setup::webhooks::WebhookRequest;
 use gossip_cdn_schema::site::admin::HostsChange;
 use gossip_cdn_service::admin::access_logs::prepare_target;
-use gossip_cdn_service::audit::AuditEntry;
+use gossip_cdn_service::admin::audit::AuditEntry;
+use gossip_cdn_service::admin::consequences::{Consent, Consequence, Naming, compare};
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 use gossip_cdn_service::buckets::BucketConfig;
-use gossip_cdn_service::consequences::{Consequence, Naming, Review, compare};
 use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::webhooks::{MAX_WAITING, check_rules};
 use gossip_cdn_service::{Error, ErrorKind, Service};
@@ -142,13 +142,13 @@ pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>,
 
     let prunes = false;
     let plan = Plan::new(service, &Principal::ADMIN, setup.clone(), prunes).await?;
-    let review = Review::new(Principal::ADMIN, Naming::File, None);
-    let changes = plan.apply(&review).await?;
+    let consent = Consent::new(Principal::ADMIN, Naming::File, None);
+    let changes = plan.apply(&consent).await?;
     if !changes.is_empty() {
         let entry = AuditEntry {
             action: "apply the node's setup file".to_owned(),
             detail: changes.join("; "),
-            consequences: review.accepted(),
+            consequences: consent.accepted(),
             ..AuditEntry::default()
         };
         service.record_own(entry).await;
@@ -286,47 +286,47 @@ impl<'a> Plan<'a> {
             .collect()
     }
 
-    /// Makes the changes if `review` accepts their consequences, and returns the lines that
+    /// Makes the changes if `consent` accepts their consequences, and returns the lines that
     /// describe them.
-    pub fn apply(self, review: &'a Review) -> LocalBoxFuture<'a, Result<Vec<String>, Error>> {
-        Box::pin(self.apply_unboxed(review))
+    pub fn apply(self, consent: &'a Consent) -> LocalBoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(self.apply_unboxed(consent))
     }
 
     /// Carries out the plan, and returns the lines that describe the changes. Additions come before
     /// removals, so that no bucket refers to a missing webhook.
-    async fn apply_unboxed(mut self, review: &Review) -> Result<Vec<String>, Error> {
+    async fn apply_unboxed(mut self, consent: &Consent) -> Result<Vec<String>, Error> {
         let service = self.service;
-        service.accept(review, self.consequences())?;
+        service.accept(consent, self.consequences())?;
         // The steps have intermediate states that nobody needs to confirm.
-        let review = &Review::unasked(&review.author);
+        let consent = &Consent::unasked(&consent.author);
         service
-            .change_owner_settings(review, |settings| self.change_settings(settings))
+            .change_owner_settings(consent, |settings| self.change_settings(settings))
             .await?;
         for name in &self.buckets {
-            self.apply_bucket(review, name).await?;
+            self.apply_bucket(consent, name).await?;
         }
         service.refresh_sites()?;
         if self.changes_identities {
             service
-                .change_identities(review, |all| self.set_identities(all))
+                .change_identities(consent, |all| self.set_identities(all))
                 .await?;
         }
         for request in std::mem::take(&mut self.new_keys) {
-            service.issue_key(review, request).await?;
+            service.issue_key(consent, request).await?;
         }
 
         for name in &self.removed_webhooks {
-            service.remove_webhook(review, name).await?;
+            service.remove_webhook(consent, name).await?;
         }
         for id in &self.revoked_keys {
-            service.revoke_key(review, id.clone()).await?;
+            service.revoke_key(consent, id.clone()).await?;
         }
         if self.changes_identities && self.prunes {
             let prune = |all: &mut _| {
                 self.prune_policies(all);
                 Ok(())
             };
-            service.change_identities(review, prune).await?;
+            service.change_identities(consent, prune).await?;
         }
 
         // The fingerprint comes last, so that an interrupted attempt does not count as applied.
@@ -334,12 +334,12 @@ impl<'a> Plan<'a> {
             remember_applied(&mut settings.applied, self.fingerprint);
             Ok(())
         };
-        service.change_owner_settings(review, remember).await?;
+        service.change_owner_settings(consent, remember).await?;
         Ok(self.changes())
     }
 
     /// Creates the bucket `name` with its planned settings, or changes its settings if it exists.
-    async fn apply_bucket(&self, review: &Review, name: &str) -> Result<(), Error> {
+    async fn apply_bucket(&self, consent: &Consent, name: &str) -> Result<(), Error> {
         let buckets = &self.service.buckets;
         if buckets.bucket(name)?.is_none() {
             // The bucket gets its settings as it is created, so that no write finds it without its
@@ -347,13 +347,13 @@ impl<'a> Plan<'a> {
             let mut initial = BucketConfig::default();
             self.configure(name, &mut initial)?;
             let set_initial = |config: &mut BucketConfig| config.clone_from(&initial);
-            let is_new = buckets.make(review, name, set_initial).await?;
+            let is_new = buckets.make(consent, name, set_initial).await?;
             if is_new {
                 return Ok(());
             }
         }
         buckets
-            .configure(review, name, |config| self.configure(name, config))
+            .configure(consent, name, |config| self.configure(name, config))
             .await?;
         Ok(())
     }

@@ -17,13 +17,13 @@
 
 mod access;
 mod api;
+mod audit;
 mod cache;
 mod commands;
 mod monitoring;
 #[cfg(feature = "outside-tests")]
 mod outside;
 mod replication;
-mod review;
 mod sites;
 mod storage;
 mod world;

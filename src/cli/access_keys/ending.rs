@@ -8,7 +8,7 @@ use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
 
-use super::review::{grant_table, made_by};
+use super::audit::{grant_table, made_by};
 use super::variables_of;
 use crate::client::Client;
 use crate::error::Tally;

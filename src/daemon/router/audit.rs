@@ -6,7 +6,7 @@ use actix_web::web::Data;
 use actix_web::{HttpMessage as _, HttpRequest};
 use gossip_cdn_server::request::{Action, Details, OnAbandoned, loggable_path, note};
 use gossip_cdn_service::Service;
-use gossip_cdn_service::audit::{AuditEntry, Section};
+use gossip_cdn_service::admin::audit::{AuditEntry, Section};
 use percent_encoding::percent_decode_str;
 
 /// Makes sure that a change is recorded even if its client leaves, which drops its handler.

@@ -1,7 +1,7 @@
 //! The routes that issue, list and revoke access keys, begin and end sessions, and tell a client
 //! which key it uses.
 
-pub(crate) mod review;
+pub(crate) mod audit;
 
 use actix_web::web::{Data, Path, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, post};
@@ -111,12 +111,12 @@ pub(crate) async fn issue(
     if query.dry_run {
         auth::note_routine(&request);
         service
-            .check_issue(&auth::review(&request), &key_request)
+            .check_issue(&auth::consent(&request), &key_request)
             .await?;
         return Ok(HttpResponse::NoContent().finish());
     }
     let key = service
-        .issue_key(&auth::review(&request), key_request)
+        .issue_key(&auth::consent(&request), key_request)
         .await?;
     Ok(respond_with_secret(&request, key))
 }
@@ -218,7 +218,7 @@ pub(crate) async fn revoke(
 ) -> Result<HttpResponse, HttpError> {
     note(&request, |details| details.subject = Some(id.clone()));
     service
-        .revoke_key(&auth::review(&request), id.into_inner())
+        .revoke_key(&auth::consent(&request), id.into_inner())
         .await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -252,7 +252,7 @@ pub(crate) async fn rotate(
 ) -> Result<HttpResponse, HttpError> {
     let overlap = query.overlap.unwrap_or(DEFAULT_OVERLAP_SECONDS);
     let key = service
-        .rotate_key(&auth::review(&request), &id, overlap)
+        .rotate_key(&auth::consent(&request), &id, overlap)
         .await?;
     Ok(respond_with_secret(&request, key))
 }

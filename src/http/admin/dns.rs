@@ -69,7 +69,7 @@ pub(crate) async fn change_domain(
     JsonBody(change): JsonBody<DomainChange>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    settings::change_domain(&service, &auth::review(&request), &name, &change).await?;
+    settings::change_domain(&service, &auth::consent(&request), &name, &change).await?;
     note(&request, |details| {
         details.change = serde_json::to_string(&change).ok()
     });
@@ -96,7 +96,7 @@ pub(crate) async fn remove_domain(
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    settings::remove_domain(&service, &auth::review(&request), &name).await?;
+    settings::remove_domain(&service, &auth::consent(&request), &name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -69,7 +69,7 @@ pub(crate) async fn change_hosts(
     sites: Data<Sites>,
 ) -> Result<HttpResponse, HttpError> {
     note_own_host(&request, &service).await;
-    Box::pin(service.change_api_hosts(&auth::review(&request), &change)).await?;
+    Box::pin(service.change_api_hosts(&auth::consent(&request), &change)).await?;
     note(&request, |details| {
         details.change = serde_json::to_string(&change).ok()
     });

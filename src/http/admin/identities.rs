@@ -78,12 +78,12 @@ pub(crate) async fn put_policy(
         }
         set_policy(identities, &name, &body.document)
     };
-    let review = auth::review(&request);
+    let consent = auth::consent(&request);
     if query.dry_run {
         auth::note_routine(&request);
-        service.check_identities_change(&review, change).await?;
+        service.check_identities_change(&consent, change).await?;
     } else {
-        service.change_identities(&review, change).await?;
+        service.change_identities(&consent, change).await?;
     }
     Ok(HttpResponse::NoContent().finish())
 }
@@ -109,7 +109,7 @@ pub(crate) async fn remove_policy(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     service
-        .remove_policy(&auth::review(&request), &name)
+        .remove_policy(&auth::consent(&request), &name)
         .await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -127,7 +127,7 @@ pub(crate) async fn remove_role(
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.remove_role(&auth::review(&request), &name).await?;
+    service.remove_role(&auth::consent(&request), &name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn remove_provider(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     service
-        .remove_provider(&auth::review(&request), &name)
+        .remove_provider(&auth::consent(&request), &name)
         .await?;
     Ok(HttpResponse::NoContent().finish())
 }

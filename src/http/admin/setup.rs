@@ -5,7 +5,7 @@ use actix_web::{HttpRequest, HttpResponse, get, put};
 use gossip_cdn_schema::setup::{AppliedResponse, Setup};
 use gossip_cdn_server::request::note;
 use gossip_cdn_service::Service;
-use gossip_cdn_service::consequences::Naming;
+use gossip_cdn_service::admin::consequences::Naming;
 use gossip_cdn_setup::Plan;
 use serde::Deserialize;
 
@@ -79,8 +79,8 @@ pub(crate) async fn apply(
         } else {
             Naming::File
         };
-        let review = auth::review_naming(&request, naming);
-        plan.apply(&review).await?
+        let consent = auth::consent_naming(&request, naming);
+        plan.apply(&consent).await?
     };
     // The audit log lists only changes that were really made.
     let logged_change = (!query.dry_run).then(|| changes.join("; "));

@@ -15,9 +15,9 @@ use gossip_cdn_schema::site::admin::{
 };
 use gossip_cdn_schema::site::{Series, split_url};
 use gossip_cdn_server::body::Body;
+use gossip_cdn_service::admin::consequences::Naming;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
-use gossip_cdn_service::consequences::Naming;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_sites::admission::{admit, check_logins, needs_lock, wrong_site};
 use gossip_cdn_sites::{Rollout, Sites};
@@ -529,15 +529,15 @@ async fn update_site(
     if let Some(site) = change(bucket.and_then(|bucket| bucket.config.site).as_ref())? {
         consequences.extend(Box::pin(service.side_effects_of_site(name, &site)).await?);
     }
-    let review = auth::review_naming(request, naming);
-    service.accept(&review, consequences)?;
+    let consent = auth::consent_naming(request, naming);
+    service.accept(&consent, consequences)?;
     if mode == Mode::DryRun {
         auth::note_routine(request);
         return Ok(HttpResponse::Ok().json(RolloutResponse::default()));
     }
 
     service.buckets.make_if_unknown(&principal, name).await?;
-    service.buckets.configure(&review, name, configure).await?;
+    service.buckets.configure(&consent, name, configure).await?;
 
     let all_sites = request
         .app_data::<Data<Sites>>()

@@ -147,7 +147,7 @@ pub(crate) async fn put_access_log(
 ) -> Result<HttpResponse, HttpError> {
     auth::check(&request, Action::Admin, Resource::Bucket(&log.to))?;
     let (traffic, service, _) = state_of(&request).await?;
-    Box::pin(service.set_access_log(&auth::review(&request), &name, &log)).await?;
+    Box::pin(service.set_access_log(&auth::consent(&request), &name, &log)).await?;
     traffic.refresh_logs(&service);
     note(&request, |details| {
         details.change = serde_json::to_string(&log).ok()
@@ -175,7 +175,7 @@ pub(crate) async fn remove_access_log(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     service
-        .remove_access_log(&auth::review(&request), &name)
+        .remove_access_log(&auth::consent(&request), &name)
         .await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -269,7 +269,7 @@ pub(crate) async fn set_trash_period(
     body: JsonBody<TrashSettings>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Box::pin(service.set_trash_period(&auth::review(&request), body.0.period.parse()?)).await?;
+    Box::pin(service.set_trash_period(&auth::consent(&request), body.0.period.parse()?)).await?;
     let period = service.trash_period()?.to_string();
     Ok(uncached_json(TrashSettings { period }))
 }

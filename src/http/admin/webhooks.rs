@@ -56,7 +56,7 @@ pub(crate) async fn put_webhook(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let endpoint = service
-        .change_owner_settings(&auth::review(&request), |settings| {
+        .change_owner_settings(&auth::consent(&request), |settings| {
             service.set_webhook(settings, &name, &body)
         })
         .await?;
@@ -93,7 +93,7 @@ pub(crate) async fn remove_webhook(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     service
-        .remove_webhook(&auth::review(&request), &name)
+        .remove_webhook(&auth::consent(&request), &name)
         .await?;
     Ok(HttpResponse::NoContent().finish())
 }

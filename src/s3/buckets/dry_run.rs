@@ -9,9 +9,9 @@
 use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_schema::buckets::import::{AssumedSettings, DRY_RUN_HEADER};
 use gossip_cdn_service::Error;
+use gossip_cdn_service::admin::consequences::Consent;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::{Bucket, BucketConfig};
-use gossip_cdn_service::consequences::Review;
 use http1::HeaderMap;
 use s3s::S3Response;
 
@@ -44,11 +44,11 @@ impl Call {
         bucket: &Bucket,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> OperationResult<T> {
-        let review = Review::unasked(&self.principal);
+        let consent = Consent::unasked(&self.principal);
         self.service
             .buckets
-            .check_configure_of(&review, bucket, &change)?;
-        self.note_consequences(&review);
+            .check_configure_of(&consent, bucket, &change)?;
+        self.note_consequences(&consent);
         let mut config = bucket.config.clone();
         change(&mut config)?;
 

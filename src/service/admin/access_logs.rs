@@ -22,10 +22,10 @@ use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_server::write_queue::Ticket;
 use gossip_cdn_store::KeyQuery;
 
+use crate::admin::consequences::{Consent, compare};
 use crate::auth::Principal;
 use crate::blobs::{Arrived, Shape, WriteOptions};
 use crate::buckets::{BucketConfig, RequiredBucket};
-use crate::consequences::{Review, compare};
 use crate::{Error, Service};
 
 /// The maximum number of access logs. The settings of all logs are stored in one record.
@@ -45,7 +45,7 @@ impl Service {
     /// if it is missing. The caller has checked the admin right on both buckets.
     pub async fn set_access_log(
         &self,
-        review: &Review,
+        consent: &Consent,
         name: &str,
         log: &AccessLog,
     ) -> Result<(), Error> {
@@ -62,15 +62,15 @@ impl Service {
             &before,
             &self.encryption.facts_of_owner(&trial_settings),
         ));
-        self.accept(review, consequences)?;
+        self.accept(consent, consequences)?;
 
         // A bucket that has only objects gets its incarnation here.
         self.buckets.incarnation(&source).await?;
         self.buckets
-            .make_if_unknown(&review.author, &log.to)
+            .make_if_unknown(&consent.author, &log.to)
             .await?;
-        self.buckets.configure(review, &log.to, prepare).await?;
-        self.change_owner_settings(review, |settings| self.add_access_log(settings, name, log))
+        self.buckets.configure(consent, &log.to, prepare).await?;
+        self.change_owner_settings(consent, |settings| self.add_access_log(settings, name, log))
             .await
     }
 
@@ -109,8 +109,8 @@ impl Service {
     }
 
     /// Ends the access log of the site or bucket `name`. Its files stay until they expire.
-    pub async fn remove_access_log(&self, review: &Review, name: &str) -> Result<(), Error> {
-        self.change_owner_settings(review, |settings| {
+    pub async fn remove_access_log(&self, consent: &Consent, name: &str) -> Result<(), Error> {
+        self.change_owner_settings(consent, |settings| {
             if settings.access_logs.remove(name).is_none() {
                 let why = format!("{name} has no access log.");
                 return Err(Error::NotFound("no-access-log", why));

@@ -4,9 +4,9 @@ use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
 use gossip_cdn_protocol::{BlobId, Record};
 
+use crate::admin::consequences::{Consent, compare};
 use crate::auth::Principal;
 use crate::blobs::WriteOptions;
-use crate::consequences::{Review, compare};
 use crate::{Error, Service};
 
 /// How many times a change is tried if concurrent writes keep coming first.
@@ -26,7 +26,7 @@ impl Service {
     /// nothing is written.
     pub async fn change_owner_settings<T>(
         &self,
-        review: &Review,
+        consent: &Consent,
         change: impl Fn(&mut OwnerSettings) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let blob = OwnerSettings::blob(self.buckets.owner);
@@ -38,11 +38,11 @@ impl Service {
             self.buckets.note_incarnations(&mut settings)?;
 
             let after = self.encryption.facts_of_owner(&settings);
-            self.accept(review, compare(&before, &after))?;
+            self.accept(consent, compare(&before, &after))?;
             let authors = settings.authors.as_ref();
             settings.authors =
                 self.blobs
-                    .sign_facts(blob, authors, &review.author, &before, &after);
+                    .sign_facts(blob, authors, &consent.author, &before, &after);
             let is_changed = settings != OwnerSettings::of(record);
             Ok((
                 is_changed.then_some(SystemRecord::Settings(settings)),

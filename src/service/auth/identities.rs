@@ -16,7 +16,7 @@ use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::owner::system::SystemRecord;
 use gossip_cdn_schema::setup::RoleSetup;
 
-use crate::consequences::{Review, compare, identity_facts};
+use crate::admin::consequences::{Consent, compare, identity_facts};
 use crate::{Error, Service};
 
 impl Service {
@@ -38,7 +38,7 @@ impl Service {
     /// `change` runs again if a concurrent write came first.
     pub async fn change_identities(
         &self,
-        review: &Review,
+        consent: &Consent,
         change: impl Fn(&mut Identities) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.require_locked()?;
@@ -50,11 +50,11 @@ impl Service {
             check_identities(&after)?;
             let old_facts = identity_facts(&before);
             let new_facts = identity_facts(&after);
-            self.accept(review, compare(&old_facts, &new_facts))?;
+            self.accept(consent, compare(&old_facts, &new_facts))?;
             let authors = before.authors.as_ref();
             after.authors =
                 self.blobs
-                    .sign_facts(blob, authors, &review.author, &old_facts, &new_facts);
+                    .sign_facts(blob, authors, &consent.author, &old_facts, &new_facts);
             let is_changed = after != before;
             let record = is_changed.then_some(SystemRecord::Identities(after));
             Ok((record, is_changed))
@@ -68,7 +68,7 @@ impl Service {
     /// Fails if [`Self::change_identities`] would refuse the change now. Writes nothing.
     pub async fn check_identities_change(
         &self,
-        review: &Review,
+        consent: &Consent,
         change: impl Fn(&mut Identities) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.require_locked()?;
@@ -78,7 +78,7 @@ impl Service {
         change(&mut after)?;
         check_identities(&after)?;
         self.accept(
-            review,
+            consent,
             compare(&identity_facts(&before), &identity_facts(&after)),
         )
     }
@@ -106,9 +106,9 @@ impl Service {
     }
 
     /// Removes the policy `name`, unless a key or a role names it.
-    pub async fn remove_policy(&self, review: &Review, name: &str) -> Result<(), Error> {
+    pub async fn remove_policy(&self, consent: &Consent, name: &str) -> Result<(), Error> {
         self.await_ledger().await?;
-        self.change_identities(review, |identities| {
+        self.change_identities(consent, |identities| {
             for (entry, validity) in self.issued_keys()? {
                 if validity.is_ok() && entry.key.scope.names().any(|named| named == name) {
                     let id = entry.key.public_id();
@@ -122,7 +122,7 @@ impl Service {
     }
 
     /// Removes the role `name`, which ends its sessions and their links.
-    pub async fn remove_role(&self, review: &Review, name: &str) -> Result<(), Error> {
+    pub async fn remove_role(&self, consent: &Consent, name: &str) -> Result<(), Error> {
         let remove = |all: &mut Identities| removed("role", name, all.roles.remove(name));
         self.barriers.pass().await?;
         let before = self.identities()?;
@@ -130,13 +130,13 @@ impl Service {
         remove(&mut after)?;
         let mut consequences = compare(&identity_facts(&before), &identity_facts(&after));
         consequences.extend(self.side_effects_of_roles(&after).await?);
-        self.accept(review, consequences)?;
-        self.change_identities(review, remove).await
+        self.accept(consent, consequences)?;
+        self.change_identities(consent, remove).await
     }
 
     /// Removes the provider `name`, unless a role names it.
-    pub async fn remove_provider(&self, review: &Review, name: &str) -> Result<(), Error> {
-        self.change_identities(review, |all| {
+    pub async fn remove_provider(&self, consent: &Consent, name: &str) -> Result<(), Error> {
+        self.change_identities(consent, |all| {
             removed("provider", name, all.providers.remove(name))
         })
         .await

@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::grant::{
 use gossip_cdn_protocol::{ContentHash, WallTime};
 
 use super::{DEMO_SECRET, check_policy_names, is_temporary_id};
-use crate::consequences::{Consequence, Review, key_fact};
+use crate::admin::consequences::{Consent, Consequence, key_fact};
 use crate::{Error, Service};
 
 /// The longest validity period that a client can ask for, in seconds: ten years.
@@ -126,7 +126,7 @@ impl Service {
     /// nodes. Repeating the request for a chosen key returns the existing key.
     pub async fn issue_key(
         &self,
-        review: &Review,
+        consent: &Consent,
         request: KeyRequest,
     ) -> Result<IssuedKey, Error> {
         self.check_key_request(&request)?;
@@ -146,7 +146,7 @@ impl Service {
             secret = chosen.secret.clone();
         }
 
-        self.accept(review, request.consequences())?;
+        self.accept(consent, request.consequences())?;
 
         // The key records these two values, so that it ends when the network secret is replaced or
         // a node that knew it is expelled.
@@ -162,7 +162,7 @@ impl Service {
             issuer: self.id(),
             expulsions,
             owner_key,
-            author: Some(self.blobs.author(&review.author)),
+            author: Some(self.blobs.author(&consent.author)),
             inherited_name: None,
         };
         let change = LedgerChange::Issue(Box::new(key.clone()));
@@ -172,14 +172,14 @@ impl Service {
 
     /// Fails if [`Self::issue_key`] would refuse the request although its policies exist. Writes
     /// nothing.
-    pub async fn check_issue(&self, review: &Review, request: &KeyRequest) -> Result<(), Error> {
+    pub async fn check_issue(&self, consent: &Consent, request: &KeyRequest) -> Result<(), Error> {
         self.check_key_request(request)?;
         if let Some(chosen) = &request.chosen
             && let (None, _) = self.claim_chosen(request, chosen).await?
         {
             self.check_chosen_secret(&chosen.id, &chosen.secret)?;
         }
-        self.accept(review, request.consequences())
+        self.accept(consent, request.consequences())
     }
 
     /// Returns the key that meets `request` already, if there is one, and the [`KeyId`] for a new
@@ -231,7 +231,7 @@ impl Service {
     }
 
     /// Revokes a key permanently, and with it all links that it has created.
-    pub async fn revoke_key(&self, review: &Review, public_id: String) -> Result<(), Error> {
+    pub async fn revoke_key(&self, consent: &Consent, public_id: String) -> Result<(), Error> {
         self.require_locked()?;
         let key = match self.driver.access()?.ledger().find(&public_id) {
             Ok(entry) => entry.key.clone(),
@@ -242,7 +242,7 @@ impl Service {
         let links = self.side_effects_of_revoking(key.id).await;
         let mut consequences = links.unwrap_or_default();
         consequences.extend(key_fact(&public_id, &key.scope).ends());
-        self.accept(review, consequences)?;
+        self.accept(consent, consequences)?;
 
         let change = LedgerChange::RevokeKey(key.id);
         self.driver.change_ledger(change).await??;

@@ -9,8 +9,8 @@ use gossip_cdn_protocol::model::grant::{IssuedKey, KeyId};
 use parking_lot::RwLock;
 
 use super::keys::{random_key_id, random_secret};
+use crate::admin::consequences::{Consent, key_fact};
 use crate::blobs::Blobs;
-use crate::consequences::{Review, key_fact};
 use crate::{Error, Service};
 
 /// An hour in milliseconds.
@@ -44,7 +44,7 @@ impl Service {
     /// The successor has its rights, its name in policies, its links and what is left of its quota.
     pub async fn rotate_key(
         &self,
-        review: &Review,
+        consent: &Consent,
         public_id: &str,
         overlap: u64,
     ) -> Result<IssuedKey, Error> {
@@ -72,14 +72,14 @@ impl Service {
             secret: random_secret()?,
             bytes: entry.bytes_left(),
             issuer: self.id(),
-            author: Some(self.blobs.author(&review.author)),
+            author: Some(self.blobs.author(&consent.author)),
             inherited_name: Some(entry.key.username()),
             ..entry.key.clone()
         };
         let scope = &successor.scope;
         let begun = key_fact(&format!("that succeeds {public_id}"), scope).begins();
         let ended = key_fact(public_id, scope).ends();
-        self.accept(review, begun.into_iter().chain(ended).collect())?;
+        self.accept(consent, begun.into_iter().chain(ended).collect())?;
 
         let change = LedgerChange::Rotate(entry.key.id, until, Box::new(successor.clone()));
         self.driver.change_ledger(change).await??;

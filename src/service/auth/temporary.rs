@@ -25,7 +25,7 @@ use gossip_cdn_schema::access::TEMPORARY_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use super::{Denial, Identity, KeyRequest, KnownKey, Principal, Resource, TemporaryTerms};
-use crate::consequences::Review;
+use crate::admin::consequences::Consent;
 use crate::{Error, Service};
 
 /// For how many seconds a temporary key lasts unless the client says otherwise.
@@ -296,7 +296,7 @@ impl Service {
             chosen: None,
             bytes: None,
         };
-        self.issue_key(&Review::by_node(), request).await
+        self.issue_key(&Consent::by_node(), request).await
     }
 }
 

@@ -5,7 +5,7 @@ use gossip_cdn_protocol::{ContentHash, WallTime};
 use gossip_cdn_schema::status::LastBackup;
 use gossip_cdn_schema::time::rfc3339;
 
-use crate::consequences::Review;
+use crate::admin::consequences::Consent;
 use crate::{Error, Service};
 
 /// The age at which a backup is overdue, in milliseconds. It forgives one failed nightly run.
@@ -22,7 +22,7 @@ impl Service {
     /// Records for all nodes of this owner that a complete backup shows `time`. That replaces even
     /// a later time, which may have come from a wrong clock.
     pub async fn record_backup(&self, time: WallTime) -> Result<(), Error> {
-        self.change_owner_settings(&Review::by_node(), |settings| {
+        self.change_owner_settings(&Consent::by_node(), |settings| {
             settings.last_backup = Some(time);
             Ok(())
         })

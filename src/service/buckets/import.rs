@@ -11,9 +11,9 @@ use gossip_cdn_schema::buckets::import::{Annotations, ComparedPage, ComparedVers
 use gossip_cdn_store::{KeyQuery, ListedObject};
 
 use super::BucketConfig;
+use crate::admin::consequences::Consent;
 use crate::auth::Principal;
 use crate::barriers::Freshness;
-use crate::consequences::Review;
 use crate::multipart::NamedUpload;
 use crate::{Error, Service};
 
@@ -53,7 +53,7 @@ impl Service {
             return Ok(());
         }
         self.buckets
-            .configure(&Review::by_node(), bucket, store_state)
+            .configure(&Consent::by_node(), bucket, store_state)
             .await?;
 
         if !state.is_running {

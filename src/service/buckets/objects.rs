@@ -19,9 +19,9 @@ use gossip_cdn_store::Generation;
 
 use super::Buckets;
 use crate::Error;
+use crate::admin::consequences::Consent;
 use crate::auth::{Principal, Resource};
 use crate::blobs::{Arrived, WriteOptions};
-use crate::consequences::Review;
 use crate::encryption::began_plain;
 
 /// How many times a write is tried if other requests keep removing its bucket.
@@ -340,7 +340,7 @@ impl Buckets {
         self.require(name, required).await?;
         // A bucket without settings is found only if it has objects.
         self.bucket(name)?.ok_or(Error::UnknownBucket)?;
-        self.write_first_settings(&Review::by_node(), name, |_| ())
+        self.write_first_settings(&Consent::by_node(), name, |_| ())
             .await?;
         Ok(())
     }

@@ -12,8 +12,8 @@ use gossip_cdn_protocol::model::owner::system::{OwnerSettings, SystemRecord};
 use gossip_cdn_schema::status::KeyStanding;
 use tokio::time::sleep;
 
+use crate::admin::consequences::Consent;
 use crate::buckets::BucketConfig;
-use crate::consequences::Review;
 use crate::readiness::joining::Duty;
 use crate::{Error, Service};
 
@@ -92,7 +92,7 @@ impl Service {
         let mut after = before.clone();
         encrypt(&mut after)?;
         if after != before {
-            self.change_owner_settings(&Review::by_node(), encrypt)
+            self.change_owner_settings(&Consent::by_node(), encrypt)
                 .await?;
         }
         Ok(())
@@ -112,7 +112,7 @@ impl Service {
             encrypt(&mut after)?;
             if after != bucket.config {
                 self.buckets
-                    .configure(&Review::by_node(), &bucket.name, encrypt)
+                    .configure(&Consent::by_node(), &bucket.name, encrypt)
                     .await?;
             }
         }

@@ -16,7 +16,7 @@ use gossip_cdn_schema::site::admin::HostsChange;
 use gossip_cdn_server::guard::normal;
 use tokio::time::{sleep, timeout};
 
-use crate::consequences::Review;
+use crate::admin::consequences::Consent;
 use crate::{Error, Service};
 
 /// How long the first response under a new name waits for the name to be saved. The wait is
@@ -40,12 +40,12 @@ impl Service {
     /// Adds and removes host names of the API, atomically.
     pub async fn change_api_hosts(
         &self,
-        review: &Review,
+        consent: &Consent,
         change: &HostsChange,
     ) -> Result<(), Error> {
         self.catch_up_on_sites().await?;
         self.save_used_hosts().await?;
-        self.change_owner_settings(review, |settings| {
+        self.change_owner_settings(consent, |settings| {
             self.edit_api_hosts(&mut settings.hosts, change)
         })
         .await?;
@@ -133,7 +133,7 @@ impl Service {
             return Ok(());
         }
 
-        self.change_owner_settings(&Review::by_node(), |settings| {
+        self.change_owner_settings(&Consent::by_node(), |settings| {
             // This reads the current names and not the snapshot. Another attempt may have saved a
             // name meanwhile, and an admin may have removed it since.
             settings.hosts.merge(&unsaved_hosts.lock());

@@ -23,10 +23,10 @@ use gossip_cdn_protocol::model::grant::{
 use gossip_cdn_protocol::model::owner::system::SystemRecord;
 
 use super::{LinkVisit, folder_length};
+use crate::admin::consequences::link_fact;
 use crate::auth::{Denial, Identity, LinkAccess, Principal, Resource, Shared};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
-use crate::consequences::link_fact;
 use crate::{Error, Service};
 
 /// The maximum number of links of an owner: about 5 MB on each node. Concurrent requests can each

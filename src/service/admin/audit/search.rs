@@ -3,7 +3,7 @@
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::owner::audit::AuditBatch;
-use gossip_cdn_schema::access::review::AuditResponse;
+use gossip_cdn_schema::access::audit::AuditResponse;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::batches::entries_of;

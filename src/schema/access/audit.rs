@@ -1,4 +1,4 @@
-//! Response types for reviewing access: the list of grants, and the audit trail.
+//! Response types for auditing access: the list of grants, and the audit trail.
 
 use std::net::IpAddr;
 

@@ -33,9 +33,9 @@ pub enum Naming {
     PruningFile,
 }
 
-/// One request to change settings, with the consequences that it has accepted so far.
+/// What the author of one request agrees to, and the consequences that were accepted so far.
 #[derive(Debug)]
-pub struct Review {
+pub struct Consent {
     /// Who makes the change.
     pub author: Principal,
     naming: Naming,
@@ -66,8 +66,8 @@ impl Naming {
     }
 }
 
-impl Review {
-    /// Begins the review of a request by `author`, who may have sent a `confirmation`.
+impl Consent {
+    /// Returns the consent of `author`, who may have sent a `confirmation`.
     pub fn new(author: Principal, naming: Naming, confirmation: Option<String>) -> Self {
         Self {
             author,
@@ -77,12 +77,12 @@ impl Review {
         }
     }
 
-    /// Begins the review of a change that has nobody to ask.
+    /// Returns the consent of an author who cannot be asked, and so accepts everything.
     pub fn unasked(author: &Principal) -> Self {
         Self::new(author.clone(), Naming::Everything, None)
     }
 
-    /// Begins the review of a change that the node makes by itself.
+    /// Returns the consent to a change that the node makes by itself.
     pub fn by_node() -> Self {
         Self::unasked(&Principal::ADMIN)
     }
@@ -98,10 +98,10 @@ impl Blobs {
     /// several steps passes the list of all steps first.
     pub(crate) fn accept(
         &self,
-        review: &Review,
+        consent: &Consent,
         consequences: Vec<Consequence>,
     ) -> Result<(), Error> {
-        let mut accepted = review.accepted.lock();
+        let mut accepted = consent.accepted.lock();
         let mut all = accepted.clone();
         all.extend(consequences);
         let new = Vec::from_iter(all.difference(&accepted));
@@ -109,19 +109,19 @@ impl Blobs {
             return Ok(());
         }
         if !new.iter().copied().all(takes_access_away) {
-            self.trail.check_share(&review.author)?;
+            self.trail.check_share(&consent.author)?;
         }
 
-        let is_named = new.iter().all(|it| review.naming.names(it));
+        let is_named = new.iter().all(|it| consent.naming.names(it));
         let text = serde_json::to_vec(&all).map_err(Error::internal)?;
         let confirmation = ContentHash::of(&text).to_string();
-        let is_confirmed = match &review.confirmation {
+        let is_confirmed = match &consent.confirmation {
             Some(sent) => *sent == confirmation,
             None => is_named,
         };
         if !is_confirmed {
             return Err(Error::NeedsConsent(Box::new(Unconfirmed {
-                consequences: self.visible_to(&review.author, all.into_iter().collect()),
+                consequences: self.visible_to(&consent.author, all.into_iter().collect()),
                 confirmation,
             })));
         }
@@ -160,14 +160,14 @@ impl Blobs {
 
 impl Service {
     /// Accepts the `consequences` of all steps of a request, before the first of them is made.
-    /// Fails with [`Error::NeedsConsent`] if they need a confirmation that `review` lacks.
-    pub fn accept(&self, review: &Review, consequences: Vec<Consequence>) -> Result<(), Error> {
-        self.blobs.accept(review, consequences)
+    /// Fails with [`Error::NeedsConsent`] if they need a confirmation that `consent` lacks.
+    pub fn accept(&self, consent: &Consent, consequences: Vec<Consequence>) -> Result<(), Error> {
+        self.blobs.accept(consent, consequences)
     }
 
     /// Returns the accepted consequences of a request, as its author may see them.
-    pub fn consequences_for_author(&self, review: &Review) -> Vec<Consequence> {
-        self.blobs.visible_to(&review.author, review.accepted())
+    pub fn consequences_for_author(&self, consent: &Consent) -> Vec<Consequence> {
+        self.blobs.visible_to(&consent.author, consent.accepted())
     }
 }
 

@@ -1,12 +1,12 @@
-//! The routes that review access: who can reach what, and who has done what.
+//! The routes that show access: who can reach what, and who has done what.
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, get};
 use gossip_cdn_protocol::WallTime;
-use gossip_cdn_schema::access::review::{AuditResponse, GrantsResponse};
+use gossip_cdn_schema::access::audit::{AuditResponse, GrantsResponse};
 use gossip_cdn_schema::time::{Span, parse_rfc3339};
-use gossip_cdn_service::audit::AuditQuery;
-use gossip_cdn_service::consequences::GrantQuery;
+use gossip_cdn_service::admin::audit::AuditQuery;
+use gossip_cdn_service::admin::consequences::GrantQuery;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use gossip_cdn_protocol::model::owner::audit::Section;
-pub use gossip_cdn_schema::access::review::AuditEntry;
+pub use gossip_cdn_schema::access::audit::AuditEntry;
 use gossip_cdn_schema::time::rfc3339;
 use parking_lot::Mutex;
 

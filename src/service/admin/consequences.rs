@@ -5,7 +5,7 @@
 //! what is the facts themselves.
 //!
 //! 1. Settings are destructured without `..`, so a new field does not compile until it is judged.
-//! 2. Every write of settings passes a [`Review`], and records the authors of its new facts.
+//! 2. Every write of settings needs a [`Consent`], and records the authors of its new facts.
 //! 3. A consequence may overstate a change, but never leaves out a part of it.
 //! 4. No text has a secret.
 //!
@@ -13,16 +13,16 @@
 //! |---|---|
 //! | `bucket`, `site`, `owner`, `credentials` | the facts of each kind of settings |
 //! | `upload_links` | what the settings of a bucket do to the links that upload into it |
-//! | `review` | which consequences need a confirmation |
+//! | `consent` | which consequences need a confirmation |
 //! | `authors` | who has made each fact |
 //! | `grants` | the list of who can reach what |
 
 mod authors;
 mod bucket;
+mod consent;
 mod credentials;
 mod grants;
 mod owner;
-mod review;
 mod site;
 #[cfg(test)]
 mod tests;
@@ -34,10 +34,10 @@ pub use gossip_cdn_schema::access::consequences::{Consequence, Effect, Topic};
 use serde::Serialize;
 
 pub(crate) use self::bucket::changes_of_bucket;
+pub use self::consent::{Consent, Naming};
 pub use self::credentials::{key_fact, link_fact};
 pub use self::grants::GrantQuery;
 pub use self::owner::identity_facts;
-pub use self::review::{Naming, Review};
 
 /// One thing that settings say.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

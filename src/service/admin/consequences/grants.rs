@@ -9,7 +9,7 @@ use gossip_cdn_protocol::model::grant::stored_link::StoredLink;
 use gossip_cdn_protocol::model::object::Acl;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_protocol::{BlobId, WallTime};
-use gossip_cdn_schema::access::review::GrantResponse;
+use gossip_cdn_schema::access::audit::GrantResponse;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_store::KeyQuery;
 

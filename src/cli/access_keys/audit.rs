@@ -1,7 +1,7 @@
 //! The commands `access` and `audit`: who can reach what, and who has done what.
 
 use clap::Args;
-use gossip_cdn_schema::access::review::{AuditEntry, AuditResponse, GrantResponse, GrantsResponse};
+use gossip_cdn_schema::access::audit::{AuditEntry, AuditResponse, GrantResponse, GrantsResponse};
 use gossip_cdn_schema::plural::counted;
 use serde_json::json;
 
