@@ -208,10 +208,8 @@ fn an_invitation_is_listed_and_ends_if_it_is_revoked_or_its_admin_key_is_replace
     let is_refused = |invitation: &str| {
         let newcomer = Node::start(&["--join", invitation]);
         eventually("the newcomer is refused", || {
-            newcomer
-                .get("/readyz")
-                .text()
-                .contains("invitation has expired")
+            let refusals = newcomer.status()["refusals"].to_string();
+            refusals.contains("invitation has expired")
         });
     };
     assert_eq!(invitations(&node), 3);

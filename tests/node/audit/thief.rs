@@ -23,7 +23,7 @@ fn break_in(node: &Node) -> Vec<(String, String)> {
     ]});
     let setup = json!({
         "hosts": ["api.thief.example"],
-        "dns": {"thief.example": {"name_servers": ["ns.thief.example"]}},
+        "dns": {"thief.example": {"name_servers": ["ns.example.net"]}},
         "policies": {"loot": policy.to_string()},
         "providers": {"thief": {"issuer": "https://id.thief.example", "audience": "cdn"}},
         "roles": {"loot": {"provider": "thief", "claims": {"sub": "me"}, "policies": ["loot"]}},
