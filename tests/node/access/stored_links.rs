@@ -316,6 +316,29 @@ fn an_open_upload_of_unknown_length_holds_up_no_other_by_its_link() {
 }
 
 #[test]
+fn a_change_that_stops_or_restarts_the_uploads_of_a_link_says_so() {
+    let _world = virtual_time();
+    let node = filled(Node::locked());
+    let (query, _) = create(&node, ROOT, json!({"quota": 9999}));
+    for (change, verb, status) in [
+        ("public=true&prefix=out/", None, 201),
+        ("public=true&prefix=in/", Some("ends"), 409),
+        ("public=false&prefix=in/", Some("grants"), 201),
+    ] {
+        let answer = node.as_admin("PATCH", &format!("/-/buckets/app?{change}"));
+        let texts = answer.headers.get_all("consequence").into_iter();
+        let said = texts
+            .filter_map(|text| text.to_str().unwrap().split_once(" uploads by the link "))
+            .map(|(verb, _)| verb);
+        assert_eq!(Vec::from_iter(said), Vec::from_iter(verb), "{change}");
+        assert_eq!(
+            node.put(&format!("/app/in/new{query}"), b"a").status,
+            status
+        );
+    }
+}
+
+#[test]
 fn an_upload_that_is_under_way_ends_with_its_link() {
     let _world = virtual_time();
     let node = filled(Node::locked());
