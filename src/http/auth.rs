@@ -495,12 +495,14 @@ fn may_read_without_link(
     resource: Resource<'_>,
 ) -> bool {
     let principal = &principal.clone().under(|| circumstances(request));
-    // A link to a folder also allows listing it, which a public folder may not.
+    // A link to a folder allows reading and listing it, and a policy may allow only one of these.
     if let Resource::Object(owner, bucket, key) = resource
         && is_folder(key)
     {
         let listing = Resource::Listing(owner, bucket, key);
-        return service.allows(principal, policy::Action::ListBucket, listing);
+        if !service.allows(principal, policy::Action::ListBucket, listing) {
+            return false;
+        }
     }
     service.allows(principal, policy::Action::GetObject, resource)
 }

@@ -339,6 +339,27 @@ fn a_change_that_stops_or_restarts_the_uploads_of_a_link_says_so() {
 }
 
 #[test]
+fn a_link_opens_a_folder_that_strangers_may_list_but_not_read() {
+    let _world = virtual_time();
+    let node = filled(Node::locked());
+    let (query, _) = create(&node, ROOT, json!({}));
+    let policy = json!({"Version": "2012-10-17", "Statement": [{
+        "Effect": "Allow",
+        "Principal": "*",
+        "Action": "s3:ListBucket",
+        "Resource": "arn:aws:s3:::app",
+    }]});
+    let setup = json!({"buckets": {"app": {"policy": policy.to_string()}}}).to_string();
+    let headers = [("content-type", "application/json")];
+    let applied = node.ask_with(ROOT, "PUT", "/-/setup", &headers, Some(setup.as_bytes()));
+    assert_eq!(applied.status, 200, "{}", applied.text());
+
+    let page = node.get(&format!("/app/in/{query}"));
+    assert_eq!(page.status, 200, "{}", page.text());
+    assert!(page.text().contains("private.txt"));
+}
+
+#[test]
 fn an_upload_that_is_under_way_ends_with_its_link() {
     let _world = virtual_time();
     let node = filled(Node::locked());
