@@ -72,6 +72,7 @@ pub(crate) const TABLE: &[Row] = &[
     row::<clients::trash::Trash>(Role::Client, "trash"),
     row::<clients::lifecycle::Lifecycle>(Role::Client, "lifecycle"),
     row::<operators::apply::Apply>(Role::Operator, "apply"),
+    row::<operators::consequences::Consequences>(Role::Operator, "consequences"),
     row::<operators::codes::Codes>(Role::Operator, "codes"),
     row::<operators::disks::Disks>(Role::Operator, "disks"),
     row::<operators::drains::Drains>(Role::Operator, "drains"),

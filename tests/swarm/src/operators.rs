@@ -4,6 +4,7 @@ pub(crate) mod apply;
 pub(crate) mod backups;
 pub(crate) mod bucket_removal;
 pub(crate) mod codes;
+pub(crate) mod consequences;
 pub(crate) mod disks;
 pub(crate) mod drains;
 pub(crate) mod guests;

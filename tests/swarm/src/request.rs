@@ -143,6 +143,11 @@ impl Request {
         self.method == "GET" && !self.is_s3 && has_no_key
     }
 
+    /// Returns its body as text.
+    pub(crate) fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
+    }
+
     /// Describes it in one line, without its secrets.
     pub(crate) fn describe(&self) -> String {
         let api = if self.is_s3 { "S3 " } else { "" };

@@ -8,22 +8,22 @@ use gossip_cdn_world::net::{TcpListener, TcpStream};
 use gossip_cdn_world::thread;
 
 /// A request that the server has received.
-pub(super) struct Received {
-    pub(super) path: String,
+pub(crate) struct Received {
+    pub(crate) path: String,
     /// Its header lines, in lowercase.
-    pub(super) headers: String,
-    pub(super) body: Vec<u8>,
+    pub(crate) headers: String,
+    pub(crate) body: Vec<u8>,
 }
 
 /// The answer to a request.
-pub(super) struct Response {
-    pub(super) status: u16,
-    pub(super) cache_control: &'static str,
-    pub(super) body: Vec<u8>,
+pub(crate) struct Response {
+    pub(crate) status: u16,
+    pub(crate) cache_control: &'static str,
+    pub(crate) body: Vec<u8>,
 }
 
 /// Starts a server that runs until the world ends, and returns its base URL.
-pub(super) fn serve(respond: impl Fn(&Received) -> Response + Send + Sync + 'static) -> String {
+pub(crate) fn serve(respond: impl Fn(&Received) -> Response + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let respond = Arc::new(respond);
