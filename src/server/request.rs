@@ -443,7 +443,7 @@ fn is_browser_navigation(request: &HttpRequest) -> bool {
 
 /// Logs the cause of an error, which the client does not get: at the level `error` if the node is
 /// to blame, and otherwise at `debug`.
-pub fn log_cause(kind: &str, cause: &dyn std::fmt::Display, is_internal: bool) {
+pub fn log_cause(kind: &str, cause: &dyn fmt::Display, is_internal: bool) {
     if is_internal {
         tracing::error!(kind, "{cause}");
     } else {

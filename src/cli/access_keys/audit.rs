@@ -1,6 +1,7 @@
 //! The commands `access` and `audit`: who can reach what, and who has done what.
 
 use clap::Args;
+use gossip_cdn_schema::access::AccessKeysResponse;
 use gossip_cdn_schema::access::audit::{AuditEntry, AuditResponse, GrantResponse, GrantsResponse};
 use gossip_cdn_schema::plural::counted;
 use serde_json::json;
@@ -55,13 +56,32 @@ pub(crate) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let query = [
         ("path", arguments.path),
-        ("created_by", arguments.created_by),
+        ("created_by", arguments.created_by.clone()),
         ("since", arguments.since),
         ("files", arguments.files.then(|| "true".to_owned())),
     ];
     let response: GrantsResponse = client.json(&with_query("/-/access", &query)).await?;
     screen.show(&json!(response), &grant_table(&response.grants))?;
+    if response.grants.is_empty() {
+        hint_at_ids(&client, arguments.created_by.as_deref()).await?;
+    }
     Ok(Tally::default())
+}
+
+/// Fails if `text` is the name of a key, and says which ids have that name. A name cannot stand for
+/// an id, because a thief could name a key after a revoked one.
+async fn hint_at_ids(client: &Client, text: Option<&str>) -> Result<(), CommandError> {
+    let Some(text) = text else {
+        return Ok(());
+    };
+    let mut keys = client.json::<AccessKeysResponse>("/-/keys").await?.keys;
+    keys.retain(|key| key.name == text && key.id != text);
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let ids = Vec::from_iter(keys.into_iter().map(|key| key.id)).join(" or ");
+    let why = format!("nothing is known of the id {text}; the key with that name has the id {ids}");
+    Err(CommandError::NotFound(printable(&why)))
 }
 
 /// Returns the grants that the key `id` has made, itself or through the keys that it has issued.
@@ -71,7 +91,7 @@ pub(super) async fn made_by(client: &Client, id: &str) -> Result<Vec<GrantRespon
 }
 
 pub(super) fn grant_table(grants: &[GrantResponse]) -> String {
-    let heading = ["KIND", "NAME", "CREATED", "BY", "GRANT"];
+    let heading = ["KIND", "NAME", "CHANGED", "BY", "GRANT"];
     let mut rows = vec![heading.map(String::from).to_vec()];
     for grant in grants {
         rows.push(vec![
@@ -98,7 +118,7 @@ pub(crate) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let query = [
         ("path", arguments.path),
-        ("key", arguments.key),
+        ("key", arguments.key.clone()),
         ("since", arguments.since),
         ("until", arguments.until),
         ("limit", Some(arguments.limit.to_string())),
@@ -115,6 +135,9 @@ pub(crate) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
         screen.raw(&table(&rows))?;
     }
 
+    if trail.entries.iter().all(|entry| entry.action == "gap") {
+        hint_at_ids(&client, arguments.key.as_deref()).await?;
+    }
     if trail.has_more {
         screen.note("there are earlier entries; narrow the search, or use --until or --limit");
     }

@@ -72,6 +72,8 @@ pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
         let question = format!("Revoke the {} too?", counted(keys.len(), "key"));
         if !keys.is_empty() && (arguments.with_issued || screen.confirm(&question)) {
             tally = tally.and(revoke_all(screen, &client, &keys).await?);
+        } else if !keys.is_empty() {
+            screen.note("those keys still work; run this again with --with-issued to revoke them");
         }
     }
     Ok(tally)

@@ -83,8 +83,12 @@ pub(crate) async fn apply(
         plan.apply(&consent).await?
     };
     // The audit log lists only changes that were really made.
-    let logged_change = (!query.dry_run).then(|| changes.join("; "));
-    note(&request, |details| details.change = logged_change);
+    let logged_change = if query.dry_run {
+        "dry run".to_owned()
+    } else {
+        changes.join("; ")
+    };
+    note(&request, |details| details.change = Some(logged_change));
     Ok(uncached_json(AppliedResponse {
         changes,
         consequences,

@@ -103,7 +103,7 @@ impl Fact {
     /// Returns the consequence of this fact's beginning. A new protection needs no mention.
     pub fn begins(&self) -> Option<Consequence> {
         match self.kind {
-            Kind::Grant => Some(self.consequence(Effect::Exposes, "grants")),
+            Kind::Grant => Some(self.consequence(Effect::Exposes, verb_for(self.topic))),
             Kind::Restriction => Some(self.consequence(Effect::Ends, "adds")),
             Kind::Route => Some(self.consequence(Effect::Changes, "adds")),
             Kind::Deletion => Some(self.consequence(Effect::Deletes, "starts")),
@@ -152,6 +152,15 @@ pub fn compare(before: &[Fact], after: &[Fact]) -> Vec<Consequence> {
     }
     consequences.extend(added.iter().filter_map(|new| new.begins()));
     consequences.into_iter().collect()
+}
+
+/// Returns the verb for a new grant. Some facts name a right, and the others a thing that has one.
+fn verb_for(topic: Topic) -> &'static str {
+    use Topic as T;
+    match topic {
+        T::Public | T::PublicFile | T::BucketPolicy | T::Policy | T::Cors => "grants",
+        _ => "adds",
+    }
 }
 
 /// Returns the scheme, the host and the port of a URL. The rest may be a secret.

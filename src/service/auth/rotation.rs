@@ -78,7 +78,10 @@ impl Service {
         };
         let scope = &successor.scope;
         let begun = key_fact(&format!("that succeeds {public_id}"), scope).begins();
-        let ended = key_fact(public_id, scope).ends();
+        let mut ended = key_fact(public_id, scope).ends();
+        if let Some(ended) = &mut ended {
+            ended.text += " after the overlap";
+        }
         self.accept(consent, begun.into_iter().chain(ended).collect())?;
 
         let change = LedgerChange::Rotate(entry.key.id, until, Box::new(successor.clone()));

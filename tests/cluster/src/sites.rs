@@ -14,11 +14,19 @@ impl Node {
         )
     }
 
-    /// Creates or replaces a site, and returns when the live nodes serve it. The node's network may
-    /// still be forming.
+    /// Creates or replaces a site, confirms its consequences, and returns when the live nodes serve
+    /// it. The node's network may still be forming.
     pub fn apply_site(&self, site: &str, file: &str) {
         eventually("the nodes serve the site", || {
-            let answer = self.put_site(site, file);
+            let mut answer = self.put_site(site, file);
+            if answer.status == 409
+                && let Some(confirmation) = answer.json()["confirmation"].as_str()
+            {
+                let path = format!("/-/sites/{site}");
+                let headers = [("confirm", confirmation)];
+                let body = Some(file.as_bytes());
+                answer = self.ask_with(&self.admin_key(), "PUT", &path, &headers, body);
+            }
             assert!(
                 [200, 503, 504].contains(&answer.status),
                 "{}",

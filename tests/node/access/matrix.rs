@@ -569,6 +569,21 @@ impl Matrix {
         answer.status().as_u16()
     }
 
+    /// Returns the settings, the grants and the files. The digest of all records would not do,
+    /// because a refusal adds to the audit trail.
+    fn state(&self, target: &Target) -> [String; 4] {
+        let (bucket, _) = target.place.unwrap_or(("app", ""));
+        let objects = format!("/-/buckets/{bucket}");
+        ["/-/setup", "/-/access", "/blobs", &objects].map(|path| {
+            let answer = self.node.read(path);
+            if answer.status == 200 {
+                answer.text()
+            } else {
+                answer.status.to_string()
+            }
+        })
+    }
+
     /// Sends a request as every client, and describes the answers that differ from the table.
     fn check(&self, method: &str, path: &str, admits: Admits, target: &Target) -> Vec<String> {
         let (admitted, refused): (Vec<_>, Vec<_>) = self
@@ -576,7 +591,7 @@ impl Matrix {
             .iter()
             .partition(|client| admits.includes(client.name, target));
         let mut wrong = Vec::new();
-        let before = self.node.root();
+        let before = self.state(target);
         for client in refused {
             let expected = match client.name {
                 // A client with a valid key is never asked to log in.
@@ -594,7 +609,7 @@ impl Matrix {
                 ));
             }
         }
-        if self.node.root() != before {
+        if self.state(target) != before {
             wrong.push(format!("a refused {method} {path} has changed a record"));
         }
         // An object has no file name, so its GUID has no index page and no link that ends in a

@@ -9,6 +9,7 @@ use gossip_cdn_cluster::{Answer, Node, send};
 /// The public routes of http.md that are implemented.
 const ROUTES: &[(&str, &str)] = &[
     ("delete", "/-/buckets/{bucket}"),
+    ("delete", "/-/invitations/{id}"),
     ("delete", "/-/keys/{id}"),
     ("delete", "/-/sessions"),
     ("delete", "/blobs/{id}"),
@@ -21,6 +22,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("get", "/-/assets/{name}"),
     ("get", "/-/buckets"),
     ("get", "/-/buckets/{bucket}"),
+    ("get", "/-/access"),
+    ("get", "/-/audit"),
     ("get", "/-/keys"),
     ("get", "/-/identities"),
     ("get", "/-/explanation"),
@@ -126,6 +129,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("delete", "/-/links/{id}"),
     ("post", "/-/sites/{bucket}/rollback"),
     ("post", "/-/keys"),
+    ("post", "/-/keys/{id}/rotation"),
     ("put", "/"),
     ("put", "/-/buckets/{bucket}"),
     ("put", "/blobs/{id}"),

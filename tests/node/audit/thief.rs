@@ -150,7 +150,12 @@ fn the_manuals_steps_find_and_end_all_that_a_thief_has_left_and_show_the_deletes
     let shop = nodes[0].issue(&["read:files"]);
     done(nodes[0].as_admin("PATCH", "/-/buckets/www?public=true"));
     let ours = nodes[0].read("/-/access").json();
-    sleep(Duration::from_secs(600));
+    sleep(Duration::from_secs(1));
+    done(nodes[2].ask(ROOT, "POST", "/-/sessions"));
+    let sign_in = &column(
+        &nodes[2].read("/-/audit?key=root").json()["entries"],
+        "time",
+    )[0];
 
     let ways_in = break_in(&nodes[2]);
     let both = "<Delete><Object><Key>x</Key></Object><Object><Key>y</Key></Object></Delete>";
@@ -171,7 +176,11 @@ fn the_manuals_steps_find_and_end_all_that_a_thief_has_left_and_show_the_deletes
     );
     let node = &nodes[2];
     let suspects = || {
-        let found = run(at(node), &["access", "--since", "9m", "--files", "--json"]).expect(0);
+        let found = run(
+            at(node),
+            &["access", "--since", sign_in, "--files", "--json"],
+        )
+        .expect(0);
         let mut grants = found.json()["grants"].as_array().unwrap().clone();
         grants.sort_by_key(rank);
         grants

@@ -59,7 +59,7 @@ fn an_exported_key_limits_data_commands_but_not_the_management_of_keys() {
         .find(|line| line.starts_with(id))
         .unwrap();
     assert_eq!(
-        Vec::from_iter(row.split_whitespace()),
+        Vec::from_iter(row.split_whitespace().take(5)),
         [id, "shop", "read,write,delete:shop", "-", "valid"]
     );
     with_key(&["key", "create", "--bucket", "shop/*.txt"]).expect(2);

@@ -129,7 +129,8 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
     for rule in events {
         let prefix = rule.prefix.as_deref().unwrap_or_default();
         let webhook = rule.webhook_name();
-        let text = format!("the events of {name}/{prefix} for the webhook {webhook}");
+        let text =
+            format!("a rule that sends the events of {name}/{prefix} to the webhook {webhook}");
         facts.add(Kind::Grant, Topic::Events, "", text, rule);
     }
     for rule in lifecycle.0.iter().filter(|rule| !rule.is_disabled) {

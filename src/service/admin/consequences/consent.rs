@@ -27,9 +27,9 @@ pub enum Naming {
     /// It edits or removes a bucket or a site, and does not name the links, the logs and the
     /// passwords that depend on it.
     Settings,
-    /// It is a file. That names what it has, but no host name, link or protection that it lacks.
+    /// It is a file. That names what it has, but no host name, link or restriction that it lacks.
     File,
-    /// It is a file, and asks to remove what that lacks. This names no link and no protection.
+    /// It is a file, and asks to remove what that lacks. This names no link and no restriction.
     PruningFile,
 }
 
@@ -53,14 +53,8 @@ impl Naming {
         let unnamed: &[Topic] = match self {
             Self::Everything => &[],
             Self::Settings => &[Topic::Link, Topic::AccessLog, Topic::Guard],
-            Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny, Topic::Protection],
-            Self::File => &[
-                Topic::Link,
-                Topic::Guard,
-                Topic::Deny,
-                Topic::Protection,
-                Topic::SiteName,
-            ],
+            Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny],
+            Self::File => &[Topic::Link, Topic::Guard, Topic::Deny, Topic::SiteName],
         };
         !(is_removal && unnamed.contains(&consequence.topic))
     }

@@ -50,6 +50,11 @@ impl Service {
             path.push('/');
         }
 
+        // An empty list for a mistyped name would look safe.
+        if let Some((bucket, _)) = path.split_once('/') {
+            self.buckets.bucket(bucket)?.ok_or(Error::UnknownBucket)?;
+        }
+
         let mut grants = self.grants_in_settings()?;
         grants.extend(self.credential_grants().await?);
         if let Some(creator) = &query.created_by {
@@ -111,7 +116,10 @@ impl Service {
         let mut grants = Vec::new();
         for (entry, validity) in self.issued_keys()? {
             if validity.is_ok() {
-                let fact = key_fact(&entry.key.public_id(), &entry.key.scope);
+                let mut fact = key_fact(&entry.key.public_id(), &entry.key.scope);
+                if !entry.key.name.is_empty() {
+                    fact.text += &format!(", named {:?}", entry.key.name);
+                }
                 let author = entry.key.author;
                 grants.push(Grant { fact, author });
             }

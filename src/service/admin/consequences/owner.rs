@@ -32,11 +32,11 @@ impl Encryption {
             facts.push(access_log_fact(name, log));
         }
         for name in hosts.declared.keys() {
-            let text = format!("the API under the host name {name}");
+            let text = format!("the host name {name} of the API");
             facts.push(Fact::new(Kind::Grant, Topic::ApiName, name, "", text));
         }
         for (name, domain) in domains {
-            let text = format!("the answers of the name servers for {name}");
+            let text = format!("the domain {name} of the name servers");
             let fact = Fact::new(Kind::Grant, Topic::Domain, name, "", text);
             facts.push(fact.with_detail(domain));
         }
