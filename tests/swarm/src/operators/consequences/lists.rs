@@ -134,7 +134,7 @@ impl Entry {
         let mut pairs = self.consequences.iter().zip(&receipt.texts);
         self.actor == receipt.key
             && self.result == "done"
-            && self.action.contains(&receipt.route)
+            && self.action.split([' ', '?']).nth(1) == Some(&receipt.route)
             && self.consequences.len() == receipt.count
             && pairs.all(|(consequence, text)| consequence.text == *text)
     }
