@@ -1,6 +1,6 @@
 //! The `key` command: issues, lists and revokes access keys.
 
-pub(crate) mod audit;
+mod audit;
 mod ending;
 mod identities;
 
@@ -56,6 +56,12 @@ enum KeyCommand {
     /// stolen key, use `revoke`
     #[command(after_help = "Example: gossip-cdn key rotate GCDN5F0A9FA17C1C8D6E --overlap 7d")]
     Rotate(ending::RotateArgs),
+    /// List who can reach what, by which grant, and who has made that grant
+    #[command(after_help = "Example: gossip-cdn key access photos --since 2d")]
+    Access(audit::AccessArgs),
+    /// Show who has changed settings, signed in and deleted files, at all nodes
+    #[command(after_help = "Example: gossip-cdn key audit photos/2026 --since 2d")]
+    Audit(audit::AuditArgs),
     /// Say whether a key or a role may do something, and which statement decides that
     #[command(after_help = "Example: gossip-cdn key explain shop s3:GetObject shop/a.jpg")]
     Explain(ExplainArgs),
@@ -111,6 +117,8 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
         KeyCommand::Create(arguments) => create(screen, arguments).await,
         KeyCommand::Login(arguments) => login::login(screen, arguments).await,
         KeyCommand::Logout(arguments) => login::logout(screen, arguments),
+        KeyCommand::Access(arguments) => audit::access(screen, arguments).await,
+        KeyCommand::Audit(arguments) => audit::audit(screen, arguments).await,
         KeyCommand::Explain(arguments) => identities::explain(screen, arguments).await,
         KeyCommand::Policy(command) => identities::policy(screen, command).await,
         KeyCommand::Role(command) => identities::entries(screen, Section::Roles, command).await,

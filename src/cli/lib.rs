@@ -163,18 +163,9 @@ pub enum ClientCommand {
     /// Show the status of a node
     #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
     Status(network::StatusArgs),
-    /// Issue, list and revoke access keys, and log in with one
+    /// Issue and revoke access keys; see who has `access`, and the `audit` trail
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
-    /// List who can reach what, by which grant, and who has made that grant
-    #[command(
-        after_help = "Example: gossip-cdn access photos\n         gossip-cdn access \
-                            --created-by ci --since 2d"
-    )]
-    Access(access_keys::audit::AccessArgs),
-    /// Show who has changed settings, signed in and deleted files, at all nodes
-    #[command(after_help = "Example: gossip-cdn audit photos/2026 --since 2d")]
-    Audit(access_keys::audit::AuditArgs),
     /// Create, list and revoke links that open a file or a folder without a key, or take uploads
     #[command(
         after_help = "Example: gossip-cdn share 67e55044-10b1-426f-9247-bb680e5fe0c8 \
@@ -374,8 +365,6 @@ async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
         ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
-        ClientCommand::Access(arguments) => access_keys::audit::access(&screen, arguments).await,
-        ClientCommand::Audit(arguments) => access_keys::audit::audit(&screen, arguments).await,
         ClientCommand::Share(arguments) => shares::run(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
         ClientCommand::Trash(command) => trash::run(&screen, command).await,

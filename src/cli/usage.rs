@@ -25,10 +25,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
         &["put", "get", "ls", "cp", "mv", "rm", "trash", "du", "share"],
     ),
     ("Web sites and caches", &["publish", "site", "traffic"]),
-    (
-        "Setup",
-        &["bucket", "key", "access", "audit", "import", "setup"],
-    ),
+    ("Setup", &["bucket", "key", "import", "setup"]),
     (
         "Operation",
         &[
@@ -39,10 +36,12 @@ const HEADINGS: [(&str, &[&str]); 6] = [
 ];
 
 /// The unlisted short forms, and the commands that they stand for.
-const SHORT_FORMS: [(&str, [&str; 2]); 29] = [
+const SHORT_FORMS: [(&str, [&str; 2]); 31] = [
     ("unshare", ["share", "revoke"]),
     ("login", ["key", "login"]),
     ("logout", ["key", "logout"]),
+    ("access", ["key", "access"]),
+    ("audit", ["key", "audit"]),
     ("apply", ["setup", "apply"]),
     ("export", ["setup", "export"]),
     ("host", ["setup", "host"]),

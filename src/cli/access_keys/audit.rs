@@ -13,7 +13,7 @@ use crate::{Connection, Outcome};
 
 /// Arguments of `access`.
 #[derive(Debug, Args)]
-pub struct AccessArgs {
+pub(super) struct AccessArgs {
     /// Only what may reach this bucket or folder
     #[arg(value_name = "BUCKET[/PREFIX]")]
     path: Option<String>,
@@ -32,7 +32,7 @@ pub struct AccessArgs {
 
 /// Arguments of `audit`.
 #[derive(Debug, Args)]
-pub struct AuditArgs {
+pub(super) struct AuditArgs {
     /// Only entries about this bucket, folder, file or GUID
     path: Option<String>,
     /// Only entries of this key or person
@@ -52,7 +52,7 @@ pub struct AuditArgs {
 }
 
 /// Runs `access`: prints the grants.
-pub(crate) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
+pub(super) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let query = [
         ("path", arguments.path),
@@ -114,7 +114,7 @@ pub(super) fn to_the_second(time: Option<&str>) -> String {
 }
 
 /// Runs `audit`: prints the latest entries of the audit trail, the oldest first.
-pub(crate) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
+pub(super) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let query = [
         ("path", arguments.path),

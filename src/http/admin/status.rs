@@ -2,15 +2,16 @@
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get};
+use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_schema::status::StatusResponse;
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::StatusContext;
-use gossip_cdn_service::auth::Exposure;
+use gossip_cdn_service::auth::{Exposure, Resource};
 use gossip_cdn_sites::Sites;
 
-use crate::auth::may::{MayAdmin, MayCreateBlob, MayReadNode};
+use crate::auth::may::{MayCreateBlob, MayReadNode};
 use crate::errors::HttpError;
 use crate::{State, auth, uncached_json};
 
@@ -23,7 +24,6 @@ use crate::{State, auth, uncached_json};
 pub(crate) async fn status(
     may_read: Result<MayReadNode, HttpError>,
     may_write: Option<MayCreateBlob>,
-    may_admin: Option<MayAdmin>,
     request: HttpRequest,
     service: Data<Service>,
     ready: Data<Ready>,
@@ -47,7 +47,7 @@ pub(crate) async fn status(
 
     let surroundings = StatusContext {
         may_write: may_write.is_some(),
-        is_admin: may_admin.is_some(),
+        is_admin: service.allows(&auth::principal(&request), Action::Admin, Resource::Node),
         certificate_expiry: (state.certificate_expiry)(),
         cache,
         scrub: super::scrub::describe(state.scrub.state()),

@@ -174,7 +174,7 @@ impl Trail {
         Some(section)
     }
 
-    /// Counts a routine entry of so many `bytes`, and returns whether it is within its actor's rate.
+    /// Counts a routine entry of so many `bytes`. Returns whether it is within its actor's rate.
     fn admit_routine(&self, actor: &str, bytes: usize) -> bool {
         let mut rates = self.0.rates.lock();
         let rate = rates.entry(actor.to_owned()).or_default();

@@ -156,10 +156,11 @@ pub fn compare(before: &[Fact], after: &[Fact]) -> Vec<Consequence> {
 
 /// Returns the verb for a new grant. Some facts name a right, and the others a thing that has one.
 fn verb_for(topic: Topic) -> &'static str {
-    use Topic as T;
-    match topic {
-        T::Public | T::PublicFile | T::BucketPolicy | T::Policy | T::Cors => "grants",
-        _ => "adds",
+    use Topic::{BucketPolicy, Cors, Policy, Public, PublicFile};
+    if matches!(topic, Public | PublicFile | BucketPolicy | Policy | Cors) {
+        "grants"
+    } else {
+        "adds"
     }
 }
 

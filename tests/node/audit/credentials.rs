@@ -75,7 +75,7 @@ fn a_rotation_neither_doubles_a_quota_nor_is_undone_by_a_setup_file() {
     done(apply("write"));
     let new = key_in(&done(node.as_admin("POST", "/-/keys/shop/rotation")).json());
     let upload = |key: &str| {
-        node.ask_with(key, "PUT", "/a", &[], Some(&[0; 60_000]))
+        node.ask_with(key, "PUT", "/a", &[], Some(&vec![0; 60_000]))
             .status
     };
     assert_eq!([upload("shop:summer-2026"), upload(&new)], [201, 403]);

@@ -108,20 +108,28 @@ fn no_lifecycle_rule_covers_releases_whichever_comes_first() {
 }
 
 #[test]
-fn a_site_does_not_stop_a_link_that_takes_uploads() {
+fn a_site_stops_a_link_that_takes_uploads_only_with_a_confirmation() {
     let _world = virtual_time();
     let node = Node::locked();
     node.write("/photos/party/a", b"a");
     admin(&node, &["share", "photos/party/", "--upload", "1MiB"]).expect(0);
     assert!(
         apply(&node, "", &json!({"sites": {"photos": {}}}))
-            .problem(400)
-            .contains("/photos/party/")
+            .problem(409)
+            .contains("into photos/party/")
     );
     let refusal = node.put_site("photos", "files = 'bucket'").problem(409);
-    let remedy = Vec::from_iter(refusal.split('`').nth(1).unwrap().split(' ').skip(1));
-    admin(&node, &remedy).expect(0);
-    node.apply_site("photos", "files = 'bucket'");
+    assert!(refusal.contains("ends uploads by the link") && refusal.contains("--yes"));
+    let create = [
+        "site",
+        "create",
+        "photos",
+        "--domain",
+        "photos.example.org",
+        "--plain",
+    ];
+    admin(&node, &create).expect(4);
+    admin(&node, &[&create[..], &["--yes"]].concat()).expect(0);
 }
 
 #[test]

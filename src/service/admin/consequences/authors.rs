@@ -16,9 +16,10 @@ impl Fact {
 
     /// Returns whether this restriction may apply to something that `grant` gives.
     fn restricts(&self, grant: &Self) -> bool {
-        let topics: &[Topic] = match self.topic {
-            Topic::Guard => &[Topic::Site, Topic::SiteName],
-            _ => &[Topic::Public, Topic::BucketPolicy, Topic::Policy],
+        let topics: &[Topic] = if self.topic == Topic::Guard {
+            &[Topic::Site, Topic::SiteName]
+        } else {
+            &[Topic::Public, Topic::BucketPolicy, Topic::Policy]
         };
         topics.contains(&grant.topic) && grant.overlaps(&self.path)
     }

@@ -46,9 +46,10 @@ pub struct Consent {
 
 impl Naming {
     fn names(self, consequence: &Consequence) -> bool {
-        let is_removal = match consequence.topic {
-            Topic::Guard | Topic::Deny => consequence.effect == Effect::Exposes,
-            _ => consequence.effect == Effect::Ends,
+        let is_removal = if matches!(consequence.topic, Topic::Guard | Topic::Deny) {
+            consequence.effect == Effect::Exposes
+        } else {
+            consequence.effect == Effect::Ends
         };
         let unnamed: &[Topic] = match self {
             Self::Everything => &[],

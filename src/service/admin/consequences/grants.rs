@@ -199,15 +199,16 @@ impl Service {
     /// Returns whether a grant may give or delete something under `path`. The evaluator of policies
     /// decides that for a key or a role.
     async fn may_reach(&self, fact: &Fact, path: &str) -> Result<bool, Error> {
-        if path.is_empty() {
+        // An invited node stores the data of all buckets.
+        if path.is_empty() || fact.topic == Topic::Invitation {
             return Ok(true);
         }
-        let holder = match fact.topic {
-            Topic::Key => fact.name.clone(),
-            Topic::Role => format!("role/{}", fact.name),
-            // An invited node stores the data of all buckets.
-            Topic::Invitation => return Ok(true),
-            _ => return Ok(fact.overlaps(path) && !fact.path.is_empty()),
+        let holder = if fact.topic == Topic::Key {
+            fact.name.clone()
+        } else if fact.topic == Topic::Role {
+            format!("role/{}", fact.name)
+        } else {
+            return Ok(fact.overlaps(path) && !fact.path.is_empty());
         };
         for action in [
             Action::GetObject,

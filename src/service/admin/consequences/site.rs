@@ -1,7 +1,7 @@
 //! The facts in the settings of a site.
 //!
-//! A later rule overrides an earlier one. So the fact of a setting in a rule names the later rules
-//! that may override it, and changes with their order.
+//! Guards add up. In all else, a later rule overrides an earlier one. So the fact of a rule names
+//! the later rules that may override it, and changes with their order.
 
 use gossip_cdn_protocol::model::bucket::site::{
     FileSource, OriginSettings, SiteRule, SiteSettings,
@@ -94,25 +94,13 @@ fn add_rule(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRul
         response_headers: _,
     } = rule;
     let place = place_of(site, host.as_deref(), path);
-    let overriding = |overrides: fn(&SiteRule) -> bool| {
-        let rules = later
-            .iter()
-            .filter(|it| overrides(it) && may_overlap(it, rule));
-        Vec::from_iter(rules.map(|it| (&it.host, &it.path)))
-    };
-    let guard = |what: &str, is_lifted: bool| {
-        if is_lifted {
-            let text = format!("an exemption from the {what} for {place}");
-            fact(Kind::Grant, Topic::Site, site, text)
-        } else {
-            let text = format!("the {what} for {place}");
-            fact(Kind::Restriction, Topic::Guard, site, text)
-        }
+    let guard = |what: &str| {
+        let text = format!("the {what} for {place}");
+        fact(Kind::Restriction, Topic::Guard, site, text)
     };
 
     if let Some(logins) = password {
-        let overriding = overriding(|it| it.password.is_some());
-        facts.push(guard("password", logins.is_empty()).with_detail(overriding));
+        facts.push(guard("password"));
         for login in logins {
             let user = login.split(':').next().unwrap_or_default();
             let text = format!("the login {user} for {place}");
@@ -120,16 +108,19 @@ fn add_rule(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRul
         }
     }
     if let Some(ranges) = allow {
-        let detail = (ranges, overriding(|it| it.allow.is_some()));
-        facts.push(guard("limit on addresses", false).with_detail(detail));
+        facts.push(guard("limit on addresses").with_detail(ranges));
     }
     if let Some(rate) = rate {
-        let detail = (rate, overriding(|it| it.rate.is_some()));
-        facts.push(guard("rate limit", false).with_detail(detail));
+        facts.push(guard("rate limit").with_detail(rate));
     }
     // The other settings decide where a response comes from, and who shares it.
     if let Some(routing) = routing_of(rule) {
-        let detail = (routing, overriding(|it| routing_of(it).is_some()));
+        let overrides = |it: &&SiteRule| routing_of(it).is_some() && may_overlap(it, rule);
+        let overriding = later
+            .iter()
+            .filter(overrides)
+            .map(|it| (&it.host, &it.path));
+        let detail = (routing, Vec::from_iter(overriding));
         let text = format!("the rule for {place}");
         facts.push(fact(Kind::Route, Topic::Site, site, text).with_detail(detail));
     }
@@ -210,7 +201,6 @@ impl Service {
 fn has_password_for(site: &SiteSettings, path: &str) -> bool {
     site.rules.iter().any(|rule| {
         let covers_path = rule.path == path || rule.path == "/*";
-        let has_logins = rule.password.as_ref().is_some_and(|it| !it.is_empty());
-        covers_path && has_logins && rule.host.is_none()
+        covers_path && rule.password.is_some() && rule.host.is_none()
     })
 }

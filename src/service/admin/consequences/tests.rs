@@ -88,9 +88,11 @@ fn a_new_password_changes_a_login_and_lifts_nothing() {
 
 #[test]
 fn the_order_of_two_rules_is_a_consequence_only_if_they_overlap() {
-    let all = password("/*", &["ada:hash"]);
-    let staff = password("/staff/*", &["bob:hash"]);
-    let admin = password("/admin/*", &["eve:hash"]);
+    let [all, staff, admin] = ["/*", "/staff/*", "/admin/*"].map(|path| SiteRule {
+        path: path.to_owned(),
+        redirect: Some("/".to_owned()),
+        ..SiteRule::default()
+    });
     assert_eq!(between_rules(&[&all, &staff], &[&staff, &all]).len(), 2);
     assert!(between_rules(&[&admin, &staff], &[&staff, &admin]).is_empty());
 }
@@ -100,5 +102,24 @@ fn a_text_has_neither_the_user_nor_the_path_of_a_url() {
     assert_eq!(
         server_of("https://ada:secret@example.org:8443/token?key=1"),
         "https://example.org:8443"
+    );
+}
+
+#[test]
+fn the_end_of_a_redirect_may_expose_what_it_has_covered() {
+    let redirect = SiteRule {
+        path: "/old/*".to_owned(),
+        redirect: Some("/".to_owned()),
+        ..SiteRule::default()
+    };
+    let site = SiteSettings {
+        rules: vec![redirect],
+        ..SiteSettings::default()
+    };
+    let after = site_facts("www", &SiteSettings::default());
+    let consequences = compare(&site_facts("www", &site), &after);
+    assert_eq!(
+        Vec::from_iter(consequences.iter().map(|it| it.effect)),
+        [Effect::Changes]
     );
 }
