@@ -240,7 +240,7 @@ class Nodes(Cache):
     def create_site(self):
         file = self.folder / "site.toml"
         file.write_text(self.site())
-        self.members[0].output("site", "apply", "site", file)
+        self.members[0].output("site", "apply", "site", file, "--yes")
 
     def site(self):
         return (
