@@ -1,8 +1,9 @@
 //! Waits for room on a disk that is full only for the moment.
 //!
 //! A node hands off the blocks of an upload that it need not keep, and may move others to its
-//! remote tier. Until then they fill its disk. Many clients cannot read a refusal while they are
-//! still sending, and none retries after 507. So an upload waits for that room.
+//! remote tier. Until then they fill its disk, as deleted small blocks do until the database is
+//! trimmed. Many clients cannot read a refusal while they are still sending, and none retries
+//! after 507. So an upload waits for that room.
 
 use std::io;
 use std::time::Duration;
@@ -31,8 +32,9 @@ impl RoomWait {
         if self.checks > CHECKS {
             return Ok(false);
         }
-        let is_room_expected =
-            blocks.store.expects_room_for(bytes) || blocks.is_handing_off(bytes).await?;
+        let is_room_expected = blocks.store.expects_trim()
+            || blocks.store.expects_room_for(bytes)
+            || blocks.is_handing_off(bytes).await?;
         if is_room_expected {
             tokio::time::sleep(PAUSE).await;
         }
@@ -46,7 +48,8 @@ impl Blocks {
         let mut room_wait = RoomWait::default();
         while !self.store.room_for(bytes).map_err(Error::Disk)? {
             let should_retry = Box::pin(room_wait.pause(self, bytes)).await?;
-            if !should_retry {
+            // No more room is expected either if it has just arrived.
+            if !should_retry && !self.store.room_for(bytes).map_err(Error::Disk)? {
                 return Err(self.disk_error(self.store.lack_of_room(), bytes));
             }
         }

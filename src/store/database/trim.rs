@@ -172,6 +172,13 @@ impl StorageBackend for Marking {
     }
 }
 
+impl Store {
+    /// Returns whether the database is about to give free pages back to a nearly full disk.
+    pub fn expects_trim(&self) -> bool {
+        self.shared.expects_trim()
+    }
+}
+
 impl Shared {
     /// Waits while `bytes` of blocks do not fit into the data folder, and a trim is about to give
     /// room back.
