@@ -114,14 +114,17 @@ class Server:
         url += f"?{urlencode(query, quote_via=quote)}" * bool(query)
         request = AWSRequest(method, url, headers, body)
         S3SigV4Auth(Credentials(KEY, SECRET), "s3", "us-east-1").add_auth(request)
-        return self.parse(send(method, url, body, request.headers))
+        return self.parse(send(method, url, body, request.headers), is_of_bucket=not key)
 
-    def parse(self, response):
+    def parse(self, response, is_of_bucket):
         headers = [Field(name.lower(), value) for name, value in response.getheaders()]
         if not response.data.startswith(b"<"):
             body = response.data.decode() if len(response.data) < 500 else hashlib.md5(response.data).hexdigest()
             return Answer(str(response.status), (Field("headers", children=tuple(headers)), Field("body", body)))
         namespace, xml = from_xml(response.data)
+        if is_of_bucket and xml.name == "Tagging":
+            # MinIO 2025-01-20 varies the order of a bucket's tags between two reads.
+            xml = xml._replace(children=tuple(tags._replace(children=tuple(sorted(tags.children))) for tags in xml.children))
         # The length of a document follows from its elements and its white space.
         headers = tuple(header for header in headers if header.name not in ("content-length", "transfer-encoding"))
         status = f"{response.status} {xml.text_of('Code')}" if xml.name == "Error" else str(response.status)
