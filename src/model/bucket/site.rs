@@ -49,6 +49,12 @@ pub struct SiteSettings {
     /// Further request headers that do not identify a visitor.
     #[serde(skip_serializing_if = "is_default")]
     pub anonymous_headers: Vec<String>,
+    /// The only ranges of addresses from which a `PURGE` request removes stored responses.
+    #[serde(skip_serializing_if = "is_default")]
+    pub purge_from: Vec<String>,
+    /// The public keys that verify signed URLs and cookies, in PEM, by their `Key-Pair-Id`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub signers: BTreeMap<String, String>,
     /// The web servers behind the site, by the names that rules use.
     #[serde(skip_serializing_if = "is_default")]
     pub origins: BTreeMap<String, OriginSettings>,
@@ -90,6 +96,9 @@ pub struct OriginSettings {
     /// How long the origin may stay silent, before its response or within it.
     #[serde(skip_serializing_if = "is_default")]
     pub timeout: Option<String>,
+    /// The most requests of one node that may wait for the origin's response headers at a time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub max_requests: Option<u32>,
     /// The `Host` header that the origin gets, in place of the public name.
     #[serde(skip_serializing_if = "is_default")]
     pub host: Option<String>,
@@ -111,6 +120,18 @@ pub struct OriginSettings {
     /// The prefixes of the paths to which the proxy rules of previews may lead.
     #[serde(skip_serializing_if = "is_default")]
     pub preview_proxy_paths: Vec<String>,
+    /// The path at which this server is asked whether a request may pass (forward auth).
+    #[serde(skip_serializing_if = "is_default")]
+    pub check: Option<String>,
+    /// The patterns of the paths that this server answers itself, such as those of its login.
+    #[serde(skip_serializing_if = "is_default")]
+    pub own_paths: Vec<String>,
+    /// The patterns of the cookies that no other server gets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub own_cookies: Vec<String>,
+    /// The headers that are copied from this server's consent into the request to an origin.
+    #[serde(skip_serializing_if = "is_default")]
+    pub copy_headers: Vec<String>,
 }
 
 /// What applies to the requests for some paths.
@@ -147,6 +168,9 @@ pub struct SiteRule {
     /// The patterns of the query parameters that are removed from shared requests.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ignore_query: Option<Vec<String>>,
+    /// The protocols besides WebSocket to which a connection with the origin may be upgraded.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub upgrades: Option<Vec<String>>,
     /// The only ranges of addresses that get an answer.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow: Option<Vec<String>>,
@@ -156,6 +180,15 @@ pub struct SiteRule {
     /// The most requests of one address, such as `10/s`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rate: Option<String>,
+    /// The signers of which one must have signed the URL or the cookies of a request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub signed_by: Option<Vec<String>>,
+    /// The name of the origin that must agree to each request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub forward_auth: Option<String>,
+    /// Whether a visitor who has passed the guards may download the bucket's private objects.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub private_files: bool,
     /// The headers to set in requests to the origin. An empty value removes one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub request_headers: BTreeMap<String, String>,

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use crate::model::member::UPGRADE_ADVICE;
 
 /// The protocol version that this release sends.
-pub const VERSION: u32 = 15;
+pub const VERSION: u32 = 16;
 /// The version of the first release. Earlier builds did not change their formats in two steps.
 const FIRST_RELEASED: u32 = 14;
 

@@ -19,8 +19,11 @@ pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
         files,
         preset,
         anonymous_headers,
+        purge_from,
         origins,
         rules,
+        // A signer has rights only through the rules that name it.
+        signers: _,
     } = site;
     let source = match files {
         FileSource::Releases => "its releases",
@@ -35,6 +38,10 @@ pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
             let text = format!("the {role} {host} of the site {name}");
             facts.push(fact(Kind::Grant, Topic::SiteName, name, text));
         }
+    }
+    for range in purge_from {
+        let text = format!("the right of {range} to purge the site {name}");
+        facts.push(fact(Kind::Grant, Topic::Site, name, text));
     }
     for origin in origins {
         add_origin(&mut facts, name, origin);
@@ -58,7 +65,12 @@ fn add_origin(facts: &mut Vec<Fact>, site: &str, (name, origin): (&String, &Orig
         request_headers,
         proxy_paths,
         preview_proxy_paths,
+        check: _,
+        own_paths: _,
+        own_cookies: _,
+        copy_headers: _,
         timeout: _,
+        max_requests: _,
         shield: _,
     } = origin;
     let servers = Vec::from_iter(urls.iter().map(|url| server_of(url))).join(", ");
@@ -82,7 +94,11 @@ fn add_rule(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRul
         password,
         allow,
         rate,
+        signed_by: _,
+        forward_auth: _,
+        private_files: _,
         origin: _,
+        upgrades: _,
         redirect: _,
         status: _,
         lifetime: _,
