@@ -15,7 +15,7 @@ use actix_web::http::header::{self, HeaderMap, HeaderValue};
 use actix_web::http::{ConnectionType, Method, StatusCode, Version};
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpRequest, HttpResponse};
-use gossip_cdn_schema::site::forwarding::Override;
+use gossip_cdn_schema::site::forwarding::{Override, as_gateways_read};
 use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::problem::Problem;
@@ -49,6 +49,20 @@ pub struct Destination<'a> {
     /// Whether the site allows the path in a header such as `X-Original-URL`. Otherwise that header
     /// is removed.
     pub keeps_path_override: bool,
+    /// What the guards of the site change in the visitor's headers.
+    pub changes: HeaderChanges,
+}
+
+/// Changes of a visitor's headers. They come after those of the cache, so that no header of the
+/// visitor can undo them.
+#[derive(Debug, Default)]
+pub struct HeaderChanges {
+    /// Whether all headers are removed that override a part of the request, such as its method.
+    pub removes_overrides: bool,
+    /// The names to remove, in any spelling that a gateway takes for them.
+    pub removed: Vec<String>,
+    /// The headers to add afterwards.
+    pub added: HeaderMap,
 }
 
 /// Answers a visitor's request. Its path must have no segment that some server would read as `..`.
@@ -58,11 +72,7 @@ pub async fn serve(
     client: &HttpRequest,
     body: Payload,
 ) -> Result<HttpResponse, Problem> {
-    if forwarding::is_loop(client.headers(), destination.name) {
-        let why = "The origin of this site leads back to the cache; check it with `gossip-cdn \
-                   site show`.";
-        return Err(Problem::new(StatusCode::LOOP_DETECTED, "loop", why));
-    }
+    refuse_loop(client.headers(), destination.name)?;
     let visit = Visit {
         worker: &worker,
         destination: &destination,
@@ -97,6 +107,16 @@ pub async fn serve(
     Ok(response)
 }
 
+/// Fails if a request has already passed through the cache for the host `name`.
+pub(crate) fn refuse_loop(headers: &HeaderMap, name: &str) -> Result<(), Problem> {
+    if forwarding::is_loop(headers, name) {
+        let why = "The origin of this site leads back to the cache; check it with `gossip-cdn \
+                   site show`.";
+        return Err(Problem::new(StatusCode::LOOP_DETECTED, "loop", why));
+    }
+    Ok(())
+}
+
 impl Destination<'_> {
     /// Converts a visitor's request into the message for the origin, without the headers that the
     /// origin must not get.
@@ -117,12 +137,19 @@ impl Destination<'_> {
         headers.retain(|name, _| match Override::of(name.as_str()) {
             // Another host name may have other access rules.
             Some(Override::Host) => false,
+            Some(_) if self.changes.removes_overrides => false,
             Some(Override::Path) => self.keeps_path_override,
             Some(Override::Method | Override::Scheme) | None => true,
         });
         // The header holds the site's own password, which is not meant for the origin.
         if self.has_site_password {
             headers.remove(header::AUTHORIZATION);
+        }
+        for removed in &self.changes.removed {
+            headers.retain(|name, _| as_gateways_read(name.as_str()) != *removed);
+        }
+        for (name, value) in &self.changes.added {
+            headers.append(name.clone(), value.clone());
         }
         Message {
             method,

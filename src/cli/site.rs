@@ -411,6 +411,7 @@ fn format_explanation(explanation: ExplainResponse) -> String {
         ("site", vec![explanation.site]),
         ("matches", explanation.rules),
         ("needs", explanation.access),
+        ("refused", Vec::from_iter(explanation.refusal)),
         ("source", vec![explanation.source]),
         ("cache", explanation.caching),
     ];

@@ -229,13 +229,15 @@ async fn serve_visitor(
     worker: &Data<cache::Worker>,
     https: &Https,
 ) -> actix_web::Result<ServiceResponse> {
+    // A redirect to HTTPS keeps the signature in its URL.
+    let redirect = https.redirect(request.request());
+    sites.receive(&mut request, name);
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
     note(&request, |details| {
         details.counted_for = Some(Subject::Site(name.record.name.clone()))
     });
 
-    let redirect = https.redirect(&request);
     let is_preflight = request.method() == Method::OPTIONS && redirect.is_none();
     let mut response = match redirect {
         Some(redirect) => redirect,

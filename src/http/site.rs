@@ -159,7 +159,7 @@ async fn serve_folder(
     path: &KeyPath,
     policy: ContentPolicy,
 ) -> Result<HttpResponse, Error> {
-    let FolderQuery { zip, qr, after } = query_of(request);
+    let FolderQuery { qr, after, .. } = query_of(request);
     let index = path.with_key(format!("{}index.html", path.key));
     let listing = Resource::Listing(path.owner, &path.bucket, &path.key);
     let is_site = policy == ContentPolicy::Site;
@@ -189,7 +189,7 @@ async fn serve_folder(
     if path.key.is_empty() && !request.path().ends_with('/') {
         return Ok(redirect_to_folder(request));
     }
-    if zip.as_deref().is_some_and(is_set) {
+    if wants_zip(request) {
         auth::check(request, Action::ListBucket, listing)?;
         return zip::respond(request, service, path).await;
     }
@@ -213,6 +213,12 @@ async fn serve_folder(
     let has_gallery = !is_site && accept::form(request.headers()) == accept::Form::Html;
     let after = after.unwrap_or_default();
     listing::respond(request, service, path, &after, has_gallery).await
+}
+
+/// Returns whether a request for a folder asks for its zip archive.
+fn wants_zip(request: &HttpRequest) -> bool {
+    let FolderQuery { zip, .. } = query_of(request);
+    zip.as_deref().is_some_and(is_set)
 }
 
 /// Parses the query string. A query that cannot be parsed counts as empty, because it may be meant

@@ -94,6 +94,8 @@ pub struct Details {
     pub counted_for: Option<Subject>,
     /// What the cache has done with it.
     pub cache: Option<CacheResult>,
+    /// The guard of a site that has refused it.
+    pub refused_by: Option<&'static str>,
     /// The id of the key that the client has proved.
     key: Option<String>,
     /// The id of a key that the client has named, but that was not accepted.
@@ -341,6 +343,7 @@ fn prepare_report(
         bytes: 0,
         micros: outcome.micros,
         cache: details.cache,
+        refused_by: details.refused_by,
     };
     Some(Tapped { tap, finished })
 }

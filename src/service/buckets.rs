@@ -587,6 +587,7 @@ impl Buckets {
         }
         let owner = self.owner_settings()?;
         let encryption = &self.blobs.encryption;
+        encryption.check_guards(name, before, after)?;
         let mut consequences = changes_of_bucket(encryption, &owner, name, before, after);
         consequences.extend(self.blobs.changes_of_upload_links(name, before, after)?);
         self.blobs.accept(consent, consequences)?;

@@ -5,6 +5,7 @@
 //!    name, it goes to the site that comes first alphabetically.
 
 mod api_hosts;
+pub mod guarded;
 mod releases;
 mod rollback;
 

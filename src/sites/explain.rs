@@ -1,13 +1,15 @@
 //! Says which rules match a request, where it would go, and why its response would or would not be
 //! stored.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
+use actix_web::dev::RequestHead;
 use actix_web::http::Uri;
 use actix_web::http::header::{self, HeaderMap, HeaderName};
 use actix_web::web::Data;
-use gossip_cdn_cache::{Destination, Origin, Sharing, Terms, Worker};
-use gossip_cdn_protocol::model::bucket::site::FileSource;
+use gossip_cdn_cache::{Origin, Sharing, Terms, Worker};
+use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteRule};
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
 use gossip_cdn_schema::site::redirects::{Proxy, Route};
@@ -17,6 +19,7 @@ use gossip_cdn_service::{Error, Service};
 use percent_encoding::percent_decode_str;
 
 use crate::Sites;
+use crate::guards::{Cause, Checks, Credentials, Rejection, Target, Visitor};
 use crate::releases::INDEX_WAIT;
 use crate::rules::{Decision, Rule};
 use crate::site::Site;
@@ -28,27 +31,29 @@ struct Explanation<'a> {
     name: &'a SiteName,
     url: &'a Uri,
     headers: &'a HeaderMap,
-    /// Whether the request needs a password of the site or of its release.
-    has_password: bool,
+    checks: Checks<'a>,
     response: ExplainResponse,
 }
 
 impl Sites {
-    /// Explains how a site would answer a `GET` request. If an origin would answer it, the node
-    /// really sends the request there, but does not cache the response.
+    /// Explains how a site would answer a `GET` request. The guards are checked for the address
+    /// `client`. If a login server or an origin would be asked, the node really asks it, but caches
+    /// nothing.
     pub async fn explain(
         &self,
         service: &Service,
         worker: &Data<Worker>,
         request: &ExplainRequest,
+        client: IpAddr,
     ) -> Result<ExplainResponse, Error> {
-        let url = parse_url(&request.url)?;
-        let headers = parse_headers(&request.headers)
+        let mut head = RequestHead::default();
+        head.uri = parse_url(&request.url)?;
+        head.headers = parse_headers(&request.headers)
             .ok_or_else(|| bad_request("Write each header as `Name: value`."))?;
-        let path = Spellings::of_request(url.path())
+        let path = Spellings::of_request(head.uri.path())
             .ok_or_else(|| bad_request("A path with a `..` segment gets 400 at every site."))?;
 
-        let name = self.find_name(&url)?;
+        let name = self.find_name(&head.uri)?;
         let site = self.site(&name.record).map_err(|error| {
             Error::Conflict("wrong-site", format!("The site is not served: {error}."))
         })?;
@@ -67,16 +72,44 @@ impl Sites {
         response
             .rules
             .extend(site.rules.matching(&name, &path).map(describe_rule));
+        let credentials = Credentials::take(&mut head, &site, &name);
+        let visitor = Visitor {
+            request: &head,
+            is_https: head.uri.scheme_str() == Some("https"),
+            address: client.to_canonical(),
+            now: service.now(),
+            refuse_own_key: None,
+        };
+        let place = (&name, &*site);
         let mut explanation = Explanation {
             worker,
             site: &site,
             name: &name,
-            url: &url,
-            headers: &headers,
-            has_password: false,
+            url: &head.uri,
+            headers: &head.headers,
+            checks: Checks::new(visitor, credentials, place, worker, &self.passwords),
             response,
         };
-        explanation.add_guards(&path);
+        self.explain_source(service, &mut explanation, &path)
+            .await?;
+        Ok(explanation.response)
+    }
+
+    /// Adds the guards of a request for `path`, and what answers it.
+    async fn explain_source(
+        &self,
+        service: &Service,
+        explanation: &mut Explanation<'_>,
+        path: &Spellings,
+    ) -> Result<(), Error> {
+        let Explanation {
+            site,
+            name,
+            url,
+            headers,
+            ..
+        } = *explanation;
+        explanation.add_guards(path, Target::Own, &[]).await;
 
         let encoded_path = url.path().strip_prefix('/').unwrap_or_default();
         let asked = VisitorRequest {
@@ -85,26 +118,36 @@ impl Sites {
             path: &percent_decode_str(encoded_path).decode_utf8_lossy(),
             encoded_path,
             query: url.query().unwrap_or_default(),
-            languages: header_text(&headers, header::ACCEPT_LANGUAGE),
-            cookies: header_text(&headers, header::COOKIE),
+            languages: header_text(headers, header::ACCEPT_LANGUAGE),
+            cookies: header_text(headers, header::COOKIE),
         };
-        let decision = site.rules.decide(&name, &path, &asked);
+        let settings = &name.record.settings;
+        let mut decision = site.rules.decide(name, path, &asked);
+        if let Some(login) = explanation.checks.own_login {
+            decision.send_to_login(&login.origin, settings);
+        }
+
         if let Some((location, status)) = &decision.redirect {
             explanation.response.source =
                 format!("a redirect to {location}, with the status {status}");
         } else if let Some(origin) = decision.origin.and_then(|origin| site.origins.get(origin)) {
-            let head = self.head_with_passwords(service, &name).await?;
-            explanation.add_passwords(head.live_passwords(), &[path]);
+            let head = self.head_with_passwords(service, name).await?;
+            explanation
+                .add_guards(path, Target::Own, head.live_passwords())
+                .await;
             explanation
                 .add_origin(origin, decision.terms, decision.sharing)
                 .await;
         } else if settings.files == FileSource::Bucket {
             explanation.response.source = format!("the bucket {}", name.record.name);
+            if explanation.checks.opens_private_file() {
+                explanation.response.source += ", even if the file is private";
+            }
         } else {
-            self.explain_release(service, &mut explanation, &decision, &asked, path)
+            self.explain_release(service, explanation, &decision, &asked, path)
                 .await?;
         }
-        Ok(explanation.response)
+        Ok(())
     }
 
     /// Looks up the host name of `url` among the names of all sites.
@@ -129,7 +172,7 @@ impl Sites {
         explanation: &mut Explanation<'_>,
         decision: &Decision<'_>,
         asked: &VisitorRequest<'_>,
-        path: Spellings,
+        path: &Spellings,
     ) -> Result<(), Error> {
         let Some(candidates) = self
             .candidates(service, explanation.name, INDEX_WAIT)
@@ -141,15 +184,21 @@ impl Sites {
         };
         let (_, route) = candidates.route(asked, service, &explanation.name.record.name);
 
-        // The restrictions of the file that is sent apply too.
-        let mut paths = vec![path];
+        // The restrictions of the file that is sent, or of the target of a proxy rule, apply too.
+        let passwords = &candidates.passwords;
+        explanation.add_guards(path, Target::Own, passwords).await;
         if let Route::File(file) | Route::Rewrite(file, _) = &route {
-            paths.extend(Spellings::of_file(file));
+            for path in Spellings::of_file(file) {
+                let target = Target::of_file(file, &route);
+                explanation.add_guards(&path, target, passwords).await;
+            }
         }
-        for path in &paths {
-            explanation.add_guards(path);
+        if let Route::Proxy(proxy) = &route
+            && let Some(path) = Spellings::of_request(proxy.bare_path())
+        {
+            let target = Target::Proxy(&proxy.path);
+            explanation.add_guards(&path, target, passwords).await;
         }
-        explanation.add_passwords(&candidates.passwords, &paths);
 
         explanation.response.source = match route {
             Route::File(file) => format!("the file {file} of the release"),
@@ -169,41 +218,38 @@ impl Sites {
 }
 
 impl Explanation<'_> {
-    /// Adds a line for each restriction that the site's rules put on `path`.
-    fn add_guards(&mut self, path: &Spellings) {
-        for (_, rule) in self.site.rules.guarding(self.name, path) {
-            if let Some(ranges) = &rule.settings.allow {
-                self.add_restriction(&format!("an address in {}", ranges.join(", ")), rule);
-            }
-            if let Some(rate) = &rule.settings.rate {
-                self.add_restriction(&format!("at most {rate} requests"), rule);
-            }
-            if rule.settings.password.is_some() {
-                self.has_password = true;
-                self.add_restriction("a password", rule);
+    /// Adds a line for each restriction that the site's rules and `release_passwords` put on `path`,
+    /// and checks them, unless a guard has already refused the request.
+    async fn add_guards(
+        &mut self,
+        path: &Spellings,
+        target: Target<'_>,
+        release_passwords: &[Password],
+    ) {
+        let rules = &self.site.rules;
+        let mut lines = Vec::new();
+        for (position, label, _) in rules.guarding(self.name, path) {
+            for restriction in describe_guard(&rules.0[position].settings) {
+                lines.push(format!("{restriction}, by {label}"));
             }
         }
-    }
-
-    /// Adds the line for one restriction of `rule`, unless the explanation already has that line.
-    fn add_restriction(&mut self, restriction: &str, rule: &Rule) {
-        let line = format!("{restriction}, by {}", rule.label);
-        if !self.response.access.contains(&line) {
-            self.response.access.push(line);
-        }
-    }
-
-    /// Adds a line for each password of a release that protects one of `paths`.
-    fn add_passwords(&mut self, release_passwords: &[Password], paths: &[Spellings]) {
         for password in release_passwords {
-            let glob = Glob::new(&password.path);
-            if paths.iter().any(|path| glob.may_match(path)) {
-                self.has_password = true;
-                self.response.access.push(format!(
+            if Glob::new(&password.path).may_match(path) {
+                lines.push(format!(
                     "a password, by the release's rule for {}",
                     password.path
                 ));
             }
+        }
+        for line in lines {
+            if !self.response.access.contains(&line) {
+                self.response.access.push(line);
+            }
+        }
+
+        if self.response.refusal.is_none() {
+            let verdict = self.checks.check(path, target, release_passwords).await;
+            self.response.refusal = verdict.err().map(describe_rejection);
         }
     }
 
@@ -236,14 +282,7 @@ impl Explanation<'_> {
             origin.config.name,
             origin.config.urls.join(", or else ")
         );
-        let destination = Destination {
-            origin,
-            name: &self.name.host,
-            terms,
-            sharing,
-            has_site_password: self.has_password,
-            keeps_path_override: false,
-        };
+        let destination = self.checks.destination(origin, terms, sharing);
         self.response.caching = Box::pin(gossip_cdn_cache::explain(
             Data::clone(self.worker),
             destination,
@@ -251,6 +290,36 @@ impl Explanation<'_> {
             self.headers,
         ))
         .await;
+    }
+}
+
+/// Describes what each guard of a rule requires.
+fn describe_guard(rule: &SiteRule) -> Vec<String> {
+    let mut restrictions = Vec::new();
+    if let Some(ranges) = &rule.allow {
+        restrictions.push(format!("an address in {}", ranges.join(", ")));
+    }
+    if let Some(rate) = &rule.rate {
+        restrictions.push(format!("at most {rate} requests"));
+    }
+    if let Some(signers) = &rule.signed_by {
+        restrictions.push(format!("a signature of {}", signers.join(" or ")));
+    }
+    if rule.password.is_some() {
+        restrictions.push("a password".to_owned());
+    }
+    if let Some(origin) = &rule.forward_auth {
+        restrictions.push(format!("the consent of the login server {origin}"));
+    }
+    restrictions
+}
+
+fn describe_rejection(rejection: Rejection) -> String {
+    match *rejection.0 {
+        Cause::Guard(refusal, label) => {
+            format!("by `{}` of {label}, because {refusal}", refusal.guard())
+        }
+        Cause::Error(problem) => format!("with the error {}", problem.kind()),
     }
 }
 

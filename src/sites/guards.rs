@@ -1,73 +1,171 @@
-//! Restricts access by address, password and rate.
+//! Restricts access to the paths of a site (proposal 0097).
 //!
 //! 1. Guards add up: a request must pass all that match any spelling of its path.
-//! 2. Guards are checked again for the file or the path that a rule of a release leads to. A rate
-//!    limit still counts each request only once.
-//! 3. A response that has passed any guard is never prepared for other visitors.
+//! 2. Guards are checked again for the file or the path that a rewrite or a proxy rule leads to. A
+//!    rate limit still counts each request only once.
+//! 3. The node that has the visitor checks them, before the cache, and remembers no verdict.
+//! 4. A response that has passed any guard is never prepared for other visitors.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `credentials` | taking signatures and the cookies of logins out of a request |
+//! | `canonical` | the one spelling of a path that a signature or a login server judges |
+//! | `checks`, `refusal` | checking one request; why it is refused |
+//! | `passwords` | HTTP Basic authentication |
+//! | `signature` | signed URLs and cookies in CloudFront's format |
+//! | `login`, `forward_auth` | the settings of a login server; asking it |
 
-use std::net::IpAddr;
+mod canonical;
+mod checks;
+mod credentials;
+mod forward_auth;
+mod login;
+mod passwords;
+mod refusal;
+mod signature;
+
 use std::time::Duration;
 
-use actix_web::HttpRequest;
-use actix_web::http::StatusCode;
-use gossip_cdn_protocol::model::bucket::site::SiteRule;
-use gossip_cdn_schema::site::Password;
-use gossip_cdn_schema::site::paths::{Glob, Spellings};
+use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteRule, SiteSettings};
+use gossip_cdn_schema::site::paths::matches_wildcards;
 use gossip_cdn_server::limiter::Limiter;
-use gossip_cdn_server::passwords::Passwords;
-use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::{reuse, sender_of};
 use gossip_cdn_server::transport::AddressRange;
-use gossip_cdn_service::sites::SiteName;
+use gossip_cdn_service::sites::guarded::restricts_access;
+use percent_encoding::percent_decode_str;
 
-use crate::passwords::has_valid_login;
-use crate::rules::Rules;
+pub use self::checks::Checks;
+pub(crate) use self::checks::{Target, Visitor};
+pub(crate) use self::credentials::Credentials;
+pub(crate) use self::login::{Login, parse_logins};
+pub use self::refusal::Rejection;
+pub(crate) use self::refusal::{Cause, Refusal};
+pub(crate) use self::signature::{Signers, parse_signers};
 use crate::setting::SiteError;
 
 /// The restrictions of one rule.
 pub(crate) struct Guard {
     allow: Option<Vec<AddressRange>>,
-    /// Each login has the form `USER:HASH`.
-    logins: Option<Vec<String>>,
     rate: Option<Limiter>,
+    /// The names of the signers.
+    signed_by: Option<Vec<String>>,
+    /// Each has the form `USER:HASH`.
+    passwords: Option<Vec<String>>,
+    /// The name of the origin that is asked.
+    forward_auth: Option<String>,
+    /// The private objects that a visitor who has passed may download.
+    private_files: Option<ExactPattern>,
 }
 
-/// Why a guard refuses a request.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Refusal {
-    Address,
-    Password,
-    /// The visitor has exceeded a rate limit, and may try again after this time.
-    Rate(Duration),
-}
-
-/// Checks one request against the guards of a site, and remembers what was required.
-pub(crate) struct Checks<'a> {
-    request: &'a HttpRequest,
-    name: &'a SiteName,
-    rules: &'a Rules,
-    passwords: &'a Passwords,
-    /// The positions of the rules whose guards have already been checked for this request.
-    checked_rules: Vec<usize>,
-    /// Whether an address or a password was required, so that no other cache may store the
-    /// response.
-    pub(crate) is_restricted: bool,
-    /// Whether a password was required.
-    pub(crate) has_password: bool,
-}
+/// A pattern that grants something. Unlike one that restricts, it matches only one spelling of a
+/// path, with its case.
+struct ExactPattern(String);
 
 impl Guard {
-    /// Parses the restrictions of a rule. Returns `None` if it has none.
-    pub(crate) fn of(rule: &SiteRule) -> Result<Option<Self>, SiteError> {
-        if rule.allow.is_none() && rule.password.is_none() && rule.rate.is_none() {
+    /// Parses the restrictions of a rule of `site`. Returns `None` if it has none.
+    pub(crate) fn of(rule: &SiteRule, site: &SiteSettings) -> Result<Option<Self>, SiteError> {
+        let private_files = parse_private_files(rule, site)?;
+        if !restricts_access(rule) && rule.rate.is_none() {
             return Ok(None);
+        }
+        if let Some(names) = &rule.signed_by {
+            check_signed_by(names, site)?;
+        }
+        if let Some(name) = &rule.forward_auth {
+            check_forward_auth(name, site)?;
         }
         Ok(Some(Self {
             allow: rule.allow.as_deref().map(parse_ranges).transpose()?,
-            logins: rule.password.as_deref().map(parse_logins).transpose()?,
             rate: rule.rate.as_deref().map(parse_rate).transpose()?,
+            signed_by: rule.signed_by.clone(),
+            passwords: rule.password.as_deref().map(parse_passwords).transpose()?,
+            forward_auth: rule.forward_auth.clone(),
+            private_files,
         }))
     }
+
+    /// Returns whether the verdict depends on the path, so that the path must be canonical.
+    fn judges_path(&self) -> bool {
+        self.signed_by.is_some() || self.forward_auth.is_some()
+    }
+}
+
+impl ExactPattern {
+    /// Parses the value of `setting`, in which only `*` is special.
+    fn new(setting: &str, text: &str) -> Result<Self, SiteError> {
+        let has_placeholder = text.split('/').any(|segment| segment.starts_with(':'));
+        let is_plain = text.starts_with('/')
+            && !text.contains(['?', '#'])
+            && !text.contains("//")
+            && !has_placeholder;
+        match percent_decode_str(text).decode_utf8() {
+            Ok(pattern) if is_plain => Ok(Self(pattern.into_owned())),
+            Ok(_) | Err(_) => Err(SiteError::new(
+                setting,
+                "this needs a path such as /a/*, without a query, a placeholder or a double slash",
+            )),
+        }
+    }
+
+    /// Returns whether the pattern matches a path as it was sent.
+    fn matches(&self, path: &str) -> bool {
+        let decoded = percent_decode_str(path).decode_utf8();
+        decoded.is_ok_and(|path| matches_wildcards(&self.0, &path))
+    }
+
+    /// Returns false only if no path can match both patterns.
+    fn may_overlap(&self, other: &Self) -> bool {
+        let one = self.0.split('*').next().unwrap_or_default();
+        let another = other.0.split('*').next().unwrap_or_default();
+        matches_wildcards(&self.0, another)
+            || matches_wildcards(&other.0, one)
+            || (self.0.contains('*') && another.starts_with(one))
+            || (other.0.contains('*') && one.starts_with(another))
+    }
+}
+
+/// Parses the `private_files` setting of a rule.
+fn parse_private_files(
+    rule: &SiteRule,
+    site: &SiteSettings,
+) -> Result<Option<ExactPattern>, SiteError> {
+    if !rule.private_files {
+        return Ok(None);
+    }
+    let refuse = |why| Err(SiteError::new("private_files", why));
+    if rule.password.is_none() && rule.signed_by.is_none() && rule.forward_auth.is_none() {
+        return refuse("the same rule needs a password, signed_by or forward_auth");
+    }
+    if site.files != FileSource::Bucket {
+        return refuse(r#"only a site with files = "bucket" has private files"#);
+    }
+    let has_origin = (rule.origin.as_ref()).is_some_and(|name| site.origins.contains_key(name));
+    if has_origin || rule.redirect.is_some() {
+        return refuse("a rule with an origin or a redirect serves no files");
+    }
+    ExactPattern::new("private_files", &rule.path).map(Some)
+}
+
+fn check_signed_by(names: &[String], site: &SiteSettings) -> Result<(), SiteError> {
+    if names.is_empty() {
+        let why = "an empty list would let nobody in; name a key of [signers]";
+        return Err(SiteError::new("signed_by", why));
+    }
+    match names.iter().find(|name| !site.signers.contains_key(*name)) {
+        Some(name) => Err(SiteError::new(
+            "signed_by",
+            format!("the site has no signer {name:.64}; add its public key to [signers]"),
+        )),
+        None => Ok(()),
+    }
+}
+
+fn check_forward_auth(name: &str, site: &SiteSettings) -> Result<(), SiteError> {
+    let why = match site.origins.get(name) {
+        Some(origin) if origin.check.is_some() => return Ok(()),
+        Some(_) => format!(r#"add the path to ask to [origins.{name}], such as check = "/""#),
+        None => format!("the site has no origin {name:?}; add it with its urls and a check"),
+    };
+    Err(SiteError::new("forward_auth", why))
 }
 
 /// Parses the `allow` setting of a rule.
@@ -88,7 +186,7 @@ fn parse_ranges(texts: &[String]) -> Result<Vec<AddressRange>, SiteError> {
 }
 
 /// Checks the `password` setting of a rule, and returns its logins.
-fn parse_logins(logins: &[String]) -> Result<Vec<String>, SiteError> {
+fn parse_passwords(logins: &[String]) -> Result<Vec<String>, SiteError> {
     let is_login = |login: &String| match login.split_once(':') {
         Some((user, password)) => !user.is_empty() && !password.is_empty(),
         None => false,
@@ -120,117 +218,5 @@ fn parse_rate(text: &str) -> Result<Limiter, SiteError> {
     match count.parse() {
         Ok(0) | Err(_) => Err(invalid()),
         Ok(count) => Ok(Limiter::new(count, period)),
-    }
-}
-
-impl<'a> Checks<'a> {
-    pub(crate) fn new(
-        request: &'a HttpRequest,
-        name: &'a SiteName,
-        rules: &'a Rules,
-        passwords: &'a Passwords,
-    ) -> Self {
-        Self {
-            request,
-            name,
-            rules,
-            passwords,
-            checked_rules: Vec::new(),
-            is_restricted: false,
-            has_password: false,
-        }
-    }
-
-    /// Checks the request against the site's guards for `path`, and against those of
-    /// `release_passwords` that match `path`. Skips the guards that an earlier call has checked.
-    pub(crate) async fn check(
-        &mut self,
-        path: &Spellings,
-        release_passwords: &[Password],
-    ) -> Result<(), Refusal> {
-        let guards = self.take_unchecked_guards(path);
-        if !guards.is_empty() {
-            reuse::forbid(self.request);
-        }
-
-        // Addresses come first, so that a visitor from a forbidden address cannot try a password,
-        // or even learn that there is one.
-        for ranges in guards.iter().filter_map(|guard| guard.allow.as_ref()) {
-            self.is_restricted = true;
-            if !ranges.iter().any(|range| range.contains(self.address())) {
-                return Err(Refusal::Address);
-            }
-        }
-        for limiter in guards.iter().filter_map(|guard| guard.rate.as_ref()) {
-            limiter.take(self.address()).map_err(Refusal::Rate)?;
-        }
-
-        for logins in guards.iter().filter_map(|guard| guard.logins.as_ref()) {
-            Box::pin(self.require_login(logins)).await?;
-        }
-        for password in release_passwords {
-            if Glob::new(&password.path).may_match(path) {
-                Box::pin(self.require_login(&password.logins)).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the guards for `path` that have not been checked yet, and marks them as checked.
-    fn take_unchecked_guards(&mut self, path: &Spellings) -> Vec<&'a Guard> {
-        let mut guards = Vec::new();
-        for (position, rule) in self.rules.guarding(self.name, path) {
-            if let Some(guard) = &rule.guard
-                && !self.checked_rules.contains(&position)
-            {
-                self.checked_rules.push(position);
-                guards.push(guard);
-            }
-        }
-        guards
-    }
-
-    /// Fails unless the request has the user name and the password of one of `logins`.
-    async fn require_login(&mut self, logins: &[String]) -> Result<(), Refusal> {
-        reuse::forbid(self.request);
-        self.is_restricted = true;
-        self.has_password = true;
-        let headers = self.request.headers();
-        match has_valid_login(self.passwords, logins, headers, self.address()).await {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Refusal::Password),
-            Err(wait) => Err(Refusal::Rate(wait)),
-        }
-    }
-
-    fn address(&self) -> IpAddr {
-        sender_of(self.request).address.to_canonical()
-    }
-}
-
-impl From<Refusal> for Problem {
-    fn from(refusal: Refusal) -> Self {
-        match refusal {
-            Refusal::Address => Self::new(
-                StatusCode::FORBIDDEN,
-                "address",
-                "This page is not available from your address.",
-            ),
-            Refusal::Password => Self::new(
-                StatusCode::UNAUTHORIZED,
-                "password",
-                "This page needs a user name and a password.",
-            )
-            .header(
-                "WWW-Authenticate",
-                r#"Basic realm="Restricted", charset="UTF-8""#,
-            ),
-            Refusal::Rate(wait) => Self::new(
-                StatusCode::TOO_MANY_REQUESTS,
-                "rate",
-                "Your address has sent too many requests. Try again later.",
-            )
-            .header("Retry-After", wait.as_secs() + 1),
-        }
     }
 }

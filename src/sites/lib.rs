@@ -13,7 +13,7 @@
 //! | `asked` | the properties of a request that rules match |
 //! | `setting` | errors in single settings; durations |
 //! | `file` | a site as TOML, and errors with their line numbers |
-//! | `guards`, `passwords` | restrictions by address, password and rate |
+//! | `guards` | restrictions by address, rate, signature, password and forward auth |
 //! | `overrides` | headers that override the path of a request |
 //! | `releases` | which release answers a request |
 //! | `local_releases` | keeping a complete copy of the live release on this node |
@@ -30,7 +30,6 @@ mod guards;
 mod local_releases;
 mod overrides;
 mod pacing;
-mod passwords;
 mod releases;
 mod responses;
 mod rollout;
@@ -42,14 +41,18 @@ mod visit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use actix_web::HttpMessage as _;
+use actix_web::dev::ServiceRequest;
 use gossip_cdn_cache::{Cache, Origin};
 use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_server::passwords::Passwords;
-use gossip_cdn_service::sites::{SiteRecord, SiteRecords};
+use gossip_cdn_service::sites::{SiteName, SiteRecord, SiteRecords};
 use parking_lot::RwLock;
 
 pub use self::asked::with_asked;
 pub use self::file::{from_toml, hash_passwords, to_toml};
+use self::guards::Credentials;
+pub use self::guards::{Checks, Rejection};
 use self::local_releases::LocalReleases;
 pub use self::responses::{apply_file_rules, redirect};
 pub use self::rollout::Rollout;
@@ -128,7 +131,23 @@ impl Sites {
         if site.origins.is_empty() {
             return None;
         }
-        Some(site.without_ignored_parameters(&name, path))
+        let path = site.path_for_source(&name, path);
+        Some(site.without_ignored_parameters(&name, &path))
+    }
+
+    /// Takes the signature and the cookies of logins out of a request under the name of a site.
+    /// Call this before anything else reads the request, and then serve it with [`Visit`].
+    pub fn receive(&self, request: &mut ServiceRequest, name: &SiteName) {
+        let settings = &name.record.settings;
+        let has_login = settings.origins.values().any(|it| it.check.is_some());
+        // A redirect to the main domain passes the request on as it came.
+        if (has_login || !settings.signers.is_empty())
+            && !settings.redirect_from.contains(&name.host)
+            && let Ok(site) = self.site(&name.record)
+        {
+            let credentials = Credentials::take(request.head_mut(), &site, name);
+            request.extensions_mut().insert(credentials);
+        }
     }
 
     /// Returns the validated site for `record`. The result is remembered until the record changes.

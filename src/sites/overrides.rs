@@ -12,7 +12,8 @@ use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::{VisitorRequest, split_url};
 use gossip_cdn_service::sites::SiteName;
 
-use crate::rules::{Decision, Rules};
+use crate::rules::Decision;
+use crate::site::Site;
 
 /// The maximum number of these headers that are read. If a request has several, the origin gets
 /// none of them.
@@ -58,7 +59,7 @@ impl PathOverrides {
     /// would send a request for its path to the same origin, with the same headers, as `decision`.
     pub(crate) fn may_be_sent(
         &self,
-        rules: &Rules,
+        site: &Site,
         name: &SiteName,
         decision: &Decision<'_>,
     ) -> bool {
@@ -69,6 +70,11 @@ impl PathOverrides {
         let Some(path) = self.paths.first() else {
             return false;
         };
+        // No signature and no login server has judged that path.
+        if site.needs_canonical_path(name, path) {
+            return false;
+        }
+        let rules = &site.rules;
         let override_decision = rules.decide(name, path, &VisitorRequest::default());
         override_decision.origin == decision.origin
             && override_decision.terms.headers == decision.terms.headers

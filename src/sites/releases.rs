@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use crate::Sites;
 use crate::asked::with_asked;
-use crate::guards::Checks;
+use crate::guards::{Checks, Rejection, Target};
 use crate::local_releases::HeldRelease;
 use crate::overrides::PathOverrides;
 use crate::responses::{apply_file_rules, redirect};
@@ -260,7 +260,7 @@ impl<F: Files> Visit<'_, F> {
         path: &Spellings,
         checks: &mut Checks<'_>,
         body: Payload,
-    ) -> Result<HttpResponse, Problem> {
+    ) -> Result<HttpResponse, Rejection> {
         let Self {
             sites,
             service,
@@ -303,9 +303,8 @@ impl<F: Files> Visit<'_, F> {
                     return Ok(self.with_release_headers(not_found, &routed));
                 }
             } else if is_last_attempt {
-                return files
-                    .without_file()
-                    .unwrap_or_else(|| Err(problem(no_page())));
+                let answer = files.without_file();
+                return Ok(answer.unwrap_or_else(|| Err(problem(no_page())))?);
             }
 
             is_last_attempt = true;
@@ -339,12 +338,14 @@ impl<F: Files> Visit<'_, F> {
         &self,
         routed: &Routed<'_>,
         checks: &mut Checks<'_>,
-    ) -> Result<Option<HttpResponse>, Problem> {
+    ) -> Result<Option<HttpResponse>, Rejection> {
         // Other methods than `GET` and `HEAD`, and the assets of error pages, need no file.
         if let Some(answer) = self.files.without_file() {
-            return answer.map(Some);
+            return Ok(Some(answer?));
         }
-        checks.check(routed.path, routed.passwords).await?;
+        checks
+            .check(routed.path, Target::Own, routed.passwords)
+            .await?;
 
         let (file_path, status) = match &routed.route {
             Route::Redirect(location, status) => return Ok(Some(redirect(location, *status))),
@@ -355,11 +356,9 @@ impl<F: Files> Visit<'_, F> {
         let Some(file) = routed.release.index.find(file_path) else {
             return Ok(None);
         };
-        // The guards of every path that leads to the file apply, so that a rewrite cannot bypass
-        // them.
-        for spellings in Spellings::of_file(file_path) {
-            checks.check(&spellings, routed.passwords).await?;
-        }
+        checks
+            .check_file(file_path, &routed.route, routed.passwords)
+            .await?;
 
         let key = file.key(Series::of(self.name.preview.as_deref()), file_path);
         match self.files.object(key, status).await {
@@ -381,28 +380,35 @@ impl<F: Files> Visit<'_, F> {
         routed: &Routed<'_>,
         checks: &mut Checks<'_>,
         body: Payload,
-    ) -> Result<HttpResponse, Problem> {
+    ) -> Result<HttpResponse, Rejection> {
         self.request.extensions_mut().insert(ForOrigin);
 
         // The guards apply to the requested path, to the target, and to any overriding path.
-        checks.check(routed.path, routed.passwords).await?;
+        checks
+            .check(routed.path, Target::Own, routed.passwords)
+            .await?;
         let target = Spellings::of_request(proxy.bare_path()).ok_or_else(unclear_path)?;
-        checks.check(&target, routed.passwords).await?;
+        checks
+            .check(&target, Target::Proxy(&proxy.path), routed.passwords)
+            .await?;
         for path in &PathOverrides::of(self.request).paths {
-            checks.check(path, routed.passwords).await?;
+            checks
+                .check(path, Target::Override, routed.passwords)
+                .await?;
         }
 
         let Some(origin) = site.origin_for(proxy, self.name) else {
             return Err(Problem::internal(format_args!(
                 "{} does not allow this path at {}; see `gossip-cdn site allow-proxy`",
                 self.name.record.name, proxy.server
-            )));
+            ))
+            .into());
         };
         let terms =
             site.rules
                 .proxy_terms(self.name, decision, proxy, &origin.config.name, &target);
-        let destination = self.destination(origin, terms, decision.sharing, checks);
-        self.forward(destination, body).await
+        let destination = checks.destination(origin, terms, decision.sharing);
+        Ok(self.forward(destination, body).await?)
     }
 
     /// Adds the headers that the release's `_headers` sets for this request.

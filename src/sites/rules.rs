@@ -1,8 +1,7 @@
 //! The rules of a site, and what they decide about a request. This is a pure function.
 //!
 //! 1. All rules that match apply. A later one overrides single settings of an earlier one.
-//! 2. Lists of addresses, passwords and rates add up instead, and match every spelling of a path
-//!    ([`crate::guards`]).
+//! 2. Guards add up instead, and match every spelling of a path ([`crate::guards`]).
 //! 3. A request header may be a secret. So its value goes only to the origin to which these rules
 //!    send the path, and only if the header's own rule names no other origin. A release cannot
 //!    direct the header to another server or path.
@@ -40,7 +39,7 @@ pub(crate) struct Rule {
     /// See [`Terms::private_cookies`].
     private_cookies: Option<u64>,
     redirect: Option<Redirects>,
-    pub(crate) guard: Option<Guard>,
+    guard: Option<Guard>,
 }
 
 /// What the rules say about a request.
@@ -68,15 +67,17 @@ impl Rules {
             .filter(|rule| rule.is_for(name) && rule.glob.matches(path))
     }
 
-    /// Returns the rules whose guards apply to a request for `path` under the host name `name`,
-    /// each with its position in the list. A guard applies if any spelling of the path matches.
+    /// Returns the guards that apply to a request for `path` under the host name `name`, each after
+    /// the position and the label of its rule. A guard applies if any spelling of the path matches.
     pub(crate) fn guarding<'a>(
         &'a self,
         name: &SiteName,
         path: &Spellings,
-    ) -> impl Iterator<Item = (usize, &'a Rule)> {
-        self.0.iter().enumerate().filter(|(_, rule)| {
-            rule.guard.is_some() && rule.is_for(name) && rule.glob.may_match(path)
+    ) -> impl Iterator<Item = (usize, &'a str, &'a Guard)> {
+        self.0.iter().enumerate().filter_map(|(position, rule)| {
+            let guard = rule.guard.as_ref()?;
+            let applies = rule.is_for(name) && rule.glob.may_match(path);
+            applies.then_some((position, rule.label.as_str(), guard))
         })
     }
 
@@ -155,7 +156,7 @@ impl Rules {
             headers.extend(direct.terms.headers);
         } else {
             // The rules' values may be secrets, so only the origin's own headers are set.
-            headers.extend(request_headers(&name.record.settings, Some(origin), &[]));
+            headers.extend(headers_of_origin(&name.record.settings, origin));
         }
 
         // Add the proxy rule's own headers, unless the site sets them in a spelling that a gateway
@@ -178,6 +179,14 @@ impl Rules {
 }
 
 impl<'a> Decision<'a> {
+    /// Sends the request to the login server `origin` of `site`, whatever the rules say. It gets
+    /// none of their headers, which may be secrets for another server.
+    pub(crate) fn send_to_login(&mut self, origin: &'a str, site: &SiteSettings) {
+        self.origin = Some(origin);
+        self.redirect = None;
+        self.terms.headers = headers_of_origin(site, origin);
+    }
+
     /// Overrides this decision with the settings of a matching rule, except its request headers.
     fn apply(&mut self, rule: &'a Rule, asked: &VisitorRequest<'_>) {
         let settings = &rule.settings;
@@ -209,6 +218,11 @@ impl<'a> Decision<'a> {
             self.response_headers.push((name, value));
         }
     }
+}
+
+/// Returns the headers that the settings of `origin` put into every request to it.
+pub(crate) fn headers_of_origin(site: &SiteSettings, origin: &str) -> Vec<(String, String)> {
+    Vec::from_iter(request_headers(site, Some(origin), &[]))
 }
 
 /// Returns the headers to set in a request to `origin`: those of the origin's own settings,
@@ -287,7 +301,7 @@ impl Rule {
             stale: stale.map(|duration| duration.as_secs()),
             private_cookies: settings.private_cookies.as_deref().map(hash_cookie_names),
             redirect: parse_redirect(settings)?,
-            guard: Guard::of(settings)?,
+            guard: Guard::of(settings, site)?,
             settings: settings.clone(),
         })
     }

@@ -9,17 +9,17 @@ use actix_web::http::Uri;
 use actix_web::http::header::HeaderName;
 use gossip_cdn_cache::{Cache, Origin, OriginConfig, authorities_in, without_parameters};
 use gossip_cdn_platform::address::may_serve_metadata;
-use gossip_cdn_protocol::model::bucket::site::{
-    FileSource, OriginSettings, Preset, SiteRule, SiteSettings,
-};
+use gossip_cdn_protocol::model::bucket::site::{OriginSettings, Preset, SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::member::is_base_url;
 use gossip_cdn_schema::site::forwarding::as_gateways_read;
 use gossip_cdn_schema::site::headers::check_request_header;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, is_within};
 use gossip_cdn_schema::site::{Series, VisitorRequest};
+use gossip_cdn_service::sites::guarded::restricts_access;
 use gossip_cdn_service::sites::{SiteName, SiteRecord};
 
+use crate::guards::{Login, Signers, parse_logins, parse_signers};
 use crate::rules::{FILES, Rule, Rules};
 use crate::setting::{SiteError, parse_duration};
 
@@ -32,6 +32,11 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) struct Site {
     pub(crate) rules: Rules,
     pub(crate) origins: BTreeMap<String, Arc<Origin>>,
+    pub(crate) signers: Signers,
+    /// The origins that can be asked whether a request may pass.
+    pub(crate) logins: Vec<Login>,
+    /// The headers that only those may set, as gateways read their names.
+    pub(crate) copied_headers: Vec<String>,
 }
 
 /// Validates the settings of a site. This does not check whether its host names are free.
@@ -88,11 +93,6 @@ fn is_disguised_address(host: &str) -> bool {
     host.split('.').all(is_number) && host.parse::<IpAddr>().is_err()
 }
 
-/// Returns whether a rule requires an address or a password.
-fn restricts_access(rule: &SiteRule) -> bool {
-    rule.allow.is_some() || rule.password.is_some()
-}
-
 impl Site {
     /// Validates `record` and builds its site. An origin of the `previous` version of the site is
     /// reused if its settings have not changed.
@@ -105,17 +105,16 @@ impl Site {
             let why = "this node lacks the key with which the settings are encrypted";
             return Err(SiteError::new("site", why));
         }
-        let (rules, configs) = parse_settings(&record.name, &record.settings)?;
-        let mut origins = BTreeMap::new();
+        let (mut site, configs) = parse_settings(&record.name, &record.settings)?;
         for config in configs {
             let name = config.name.clone();
             let origin = match previous.and_then(|site| site.origins.get(&name)) {
                 Some(existing) if existing.config == config => Arc::clone(existing),
                 Some(_) | None => cache.origin(config),
             };
-            origins.insert(name, origin);
+            site.origins.insert(name, origin);
         }
-        Ok(Self { rules, origins })
+        Ok(site)
     }
 
     /// Returns the origin that a proxy rule leads to, or `None` unless an admin has allowed the
@@ -172,11 +171,12 @@ impl Site {
     }
 }
 
-/// Validates the settings of the site `name`, and returns its rules and its origins.
+/// Validates the settings of the site `name`, and returns it without its origins, and the settings of
+/// those.
 fn parse_settings(
     name: &str,
     settings: &SiteSettings,
-) -> Result<(Rules, Vec<OriginConfig>), SiteError> {
+) -> Result<(Site, Vec<OriginConfig>), SiteError> {
     check_names(settings)?;
     for header in &settings.anonymous_headers {
         if !may_be_anonymous(header) {
@@ -187,8 +187,15 @@ fn parse_settings(
         }
     }
     let origins = parse_origins(name, settings)?;
-    let rules = parse_rules(settings)?;
-    Ok((rules, origins))
+    let logins = parse_logins(settings)?;
+    let site = Site {
+        signers: parse_signers(settings)?,
+        rules: parse_rules(settings)?,
+        origins: BTreeMap::new(),
+        copied_headers: logins.iter().flat_map(Login::copied_names).collect(),
+        logins,
+    };
+    Ok((site, origins))
 }
 
 /// Validates the origins of the site `site_name`, and returns their configurations for the cache.
@@ -220,16 +227,6 @@ fn parse_rules(site: &SiteSettings) -> Result<Rules, SiteError> {
         rules.push(Rule::new(settings, format!("preset {}", index + 1), site)?);
     }
     for (index, settings) in site.rules.iter().enumerate() {
-        if site.files == FileSource::Bucket && restricts_access(settings) {
-            let setting = if settings.allow.is_some() {
-                "allow"
-            } else {
-                "password"
-            };
-            let why = "a public bucket can also be read at the nodes' own addresses, so a rule \
-                       cannot protect it; publish releases instead";
-            return Err(SiteError::new(setting, why).within("rules", index));
-        }
         let rule = Rule::new(settings, format!("rule {}", index + 1), site)
             .map_err(|error| error.within("rules", index))?;
         rules.push(rule);
@@ -446,5 +443,6 @@ pub(crate) mod tests {
         parse_settings("site", &toml::from_str(text).unwrap())
             .unwrap()
             .0
+            .rules
     }
 }

@@ -8,17 +8,17 @@
 use std::sync::Arc;
 
 use actix_web::body::{self, BoxBody};
-use actix_web::http::header::{HeaderName, HeaderValue};
+use actix_web::http::header::{self, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode, Version};
 use actix_web::web::{Data, Payload};
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
-use gossip_cdn_cache::{Destination, Origin, Sharing, Terms, Worker};
+use gossip_cdn_cache::{Destination, Worker};
 use gossip_cdn_protocol::model::bucket::site::FileSource;
 use gossip_cdn_schema::site::Series;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::{metrics, reuse};
+use gossip_cdn_server::request::{metrics, note, reuse, sender_of};
 use gossip_cdn_server::transport::is_https;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::readiness::joining::Duty;
@@ -26,7 +26,7 @@ use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
 
 use crate::asked::with_asked;
-use crate::guards::Checks;
+use crate::guards::{Cause, Checks, Refusal, Rejection, Target, Visitor};
 use crate::overrides::PathOverrides;
 use crate::responses::{apply_site_rules, make_private, redirect};
 use crate::rules::Decision;
@@ -39,9 +39,11 @@ pub trait Files {
     /// Converts an error to its response.
     fn problem(&self, error: Error) -> Problem;
 
-    /// Admits a request that goes to an origin. Fails if the request has an access key of this
-    /// network, which the origin must not see. That is not checked if `has_site_password` is true.
-    fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error>;
+    /// Admits a request that goes to an origin.
+    fn admit_for_origin(&self) -> Result<(), Error>;
+
+    /// Fails if the request has an access key of this network, which no origin may see.
+    fn refuse_own_key(&self) -> Result<(), Error>;
 
     /// Admits a request for the files of a series, which everybody may read.
     fn admit_for_release(&self, series: Series) -> Result<(), Error>;
@@ -51,7 +53,11 @@ pub trait Files {
     fn without_file(&self) -> Option<Result<HttpResponse, Problem>>;
 
     /// Answers directly from the objects of the bucket, as far as the client may read them.
-    fn plain(&self) -> impl Future<Output = HttpResponse>;
+    /// `checks` has passed the request's own path, and must pass any other file that is sent.
+    fn plain(
+        &self,
+        checks: &mut Checks<'_>,
+    ) -> impl Future<Output = Result<HttpResponse, Rejection>>;
 
     /// Answers with the object `key` of a release, and with `status`.
     fn object(&self, key: String, status: u16)
@@ -121,28 +127,76 @@ impl<F: Files> Visit<'_, F> {
             return Ok(answer);
         }
 
-        let decision = with_asked(self.request, &self.name.host, |asked| {
+        let request = self.request;
+        let refuse_own_key = || (self.files.refuse_own_key()).map_err(|it| self.files.problem(it));
+        let visitor = Visitor {
+            request: request.head(),
+            is_https: is_https(request),
+            address: sender_of(request).address.to_canonical(),
+            now: self.service.now(),
+            refuse_own_key: Some(&refuse_own_key),
+        };
+        let credentials = request.extensions_mut().remove().unwrap_or_default();
+        let passwords = &self.sites.passwords;
+        let place = (self.name, &*site);
+        let mut checks = Checks::new(visitor, credentials, place, self.worker, passwords);
+
+        let mut decision = with_asked(request, &self.name.host, |asked| {
             site.rules.decide(self.name, &path, asked)
         });
+        if let Some(login) = checks.own_login {
+            decision.send_to_login(&login.origin, &self.name.record.settings);
+        }
         if decision.origin.is_some() {
-            self.request.extensions_mut().insert(ForOrigin);
+            request.extensions_mut().insert(ForOrigin);
         }
 
-        // A refusal or another error gets the rules' headers too.
-        let mut checks = Checks::new(self.request, self.name, &site.rules, &self.sites.passwords);
-        let mut answer = self
+        let result = self
             .serve_source(&site, &decision, &path, &mut checks, body)
-            .await
-            .unwrap_or_else(HttpResponse::from_error);
-        apply_site_rules(&mut answer, &decision.response_headers);
-        if checks.is_restricted {
-            make_private(answer.headers_mut());
-        }
-        Ok(answer)
+            .await;
+        Ok(self.finish(result, &decision, checks))
     }
 
-    /// Checks the guards of `path` (its rules on addresses, rates and passwords), and then answers
-    /// as `decision` says: with a redirect, from an origin, or from the site's files.
+    /// Turns the result of a visit into its response, with the headers of the rules and the guards.
+    /// A refusal or another error gets these too.
+    fn finish(
+        &self,
+        result: Result<HttpResponse, Rejection>,
+        decision: &Decision<'_>,
+        checks: Checks<'_>,
+    ) -> HttpResponse {
+        let mut is_from_login = false;
+        let mut answer = match result.map_err(|rejection| *rejection.0) {
+            Ok(answer) => answer,
+            Err(Cause::Error(problem)) => HttpResponse::from_error(problem),
+            Err(Cause::Guard(refusal, _)) => {
+                let guard = refusal.guard();
+                note(self.request, |details| details.refused_by = Some(guard));
+                is_from_login = matches!(refusal, Refusal::Login(_));
+                refusal.into_response()
+            }
+        };
+        apply_site_rules(&mut answer, &decision.response_headers);
+
+        let headers = answer.headers_mut();
+        if checks.is_guarded {
+            reuse::forbid(self.request);
+        }
+        if checks.is_restricted {
+            make_private(headers);
+        }
+        if is_from_login {
+            // A browser that kept the redirect to a login would follow it after signing in, too.
+            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
+        for cookie in checks.new_cookies {
+            headers.append(header::SET_COOKIE, cookie);
+        }
+        answer
+    }
+
+    /// Checks the guards of `path`, and then answers as `decision` says: with a redirect, from an
+    /// origin, or from the site's files.
     async fn serve_source(
         &self,
         site: &Site,
@@ -150,8 +204,8 @@ impl<F: Files> Visit<'_, F> {
         path: &Spellings,
         checks: &mut Checks<'_>,
         body: Payload,
-    ) -> Result<HttpResponse, Problem> {
-        checks.check(path, &[]).await?;
+    ) -> Result<HttpResponse, Rejection> {
+        checks.check(path, Target::Own, &[]).await?;
         if let Some((location, status)) = &decision.redirect {
             return Ok(redirect(location, *status));
         }
@@ -159,7 +213,7 @@ impl<F: Files> Visit<'_, F> {
             return if self.name.record.settings.files == FileSource::Releases {
                 Box::pin(self.serve_release(site, decision, path, checks, body)).await
             } else {
-                Box::pin(self.serve_bucket()).await
+                Box::pin(self.serve_bucket(checks)).await
             };
         };
 
@@ -175,16 +229,18 @@ impl<F: Files> Visit<'_, F> {
         }
         let passwords = head.live_passwords();
         let overrides = PathOverrides::of(self.request);
-        checks.check(path, passwords).await?;
+        checks.check(path, Target::Own, passwords).await?;
         for other_path in &overrides.paths {
-            checks.check(other_path, passwords).await?;
+            checks
+                .check(other_path, Target::Override, passwords)
+                .await?;
         }
 
         let destination = Destination {
-            keeps_path_override: overrides.may_be_sent(&site.rules, self.name, decision),
-            ..self.destination(origin, decision.terms.clone(), decision.sharing, checks)
+            keeps_path_override: overrides.may_be_sent(site, self.name, decision),
+            ..checks.destination(origin, decision.terms.clone(), decision.sharing)
         };
-        self.forward(destination, body).await
+        Ok(self.forward(destination, body).await?)
     }
 
     /// Returns the request's site. Fails if this node's record of the site may be outdated, if the
@@ -249,25 +305,6 @@ impl<F: Files> Visit<'_, F> {
         ))
     }
 
-    /// Describes for the cache how this request goes to `origin`. Headers that would override the
-    /// request's path are not forwarded.
-    pub(crate) fn destination<'a>(
-        &'a self,
-        origin: &'a Arc<Origin>,
-        terms: Terms,
-        sharing: Sharing<'a>,
-        checks: &Checks<'_>,
-    ) -> Destination<'a> {
-        Destination {
-            origin,
-            name: &self.name.host,
-            terms,
-            sharing,
-            has_site_password: checks.has_password,
-            keeps_path_override: false,
-        }
-    }
-
     /// Answers the request from an origin, through the cache. Fails if the request has an access
     /// key of this network, which the origin must not see.
     pub(crate) async fn forward(
@@ -275,24 +312,26 @@ impl<F: Files> Visit<'_, F> {
         destination: Destination<'_>,
         body: Payload,
     ) -> Result<HttpResponse, Problem> {
-        self.files
-            .admit_for_origin(destination.has_site_password)
-            .map_err(|error| self.files.problem(error))?;
+        let problem = |error| self.files.problem(error);
+        self.files.admit_for_origin().map_err(problem)?;
+        if !destination.has_site_password {
+            self.files.refuse_own_key().map_err(problem)?;
+        }
         gossip_cdn_cache::serve(Data::clone(self.worker), destination, self.request, body).await
     }
 
     /// Answers from the objects of the bucket, for a site without releases.
-    async fn serve_bucket(&self) -> Result<HttpResponse, Problem> {
+    async fn serve_bucket(&self, checks: &mut Checks<'_>) -> Result<HttpResponse, Rejection> {
         // Other methods than `GET` and `HEAD`, and the assets of error pages, need no object.
         if let Some(answer) = self.files.without_file() {
-            return answer;
+            return Ok(answer?);
         }
         // Only a site with releases has previews.
         if self.name.preview.is_some() {
-            return Err(self.files.problem(no_page()));
+            return Err(self.files.problem(no_page()).into());
         }
         // Send the bucket's object, as far as the client may read it.
-        Ok(self.files.plain().await)
+        self.files.plain(checks).await
     }
 }
 

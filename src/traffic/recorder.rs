@@ -150,6 +150,9 @@ fn add_to_lists(
     if let Some(reason) = miss_reason {
         add(List::Reasons, reason);
     }
+    if let Some(guard) = finished.refused_by {
+        add(List::Refusals, guard);
+    }
 
     // Only sites and buckets have the other lists.
     if finished.subject.name().is_none() {

@@ -192,6 +192,7 @@ fn set_summary(response: &mut TrafficResponse, summary: Summary) {
         ("referrers", List::Referrers),
         ("networks", List::Networks),
         ("subjects", List::Subjects),
+        ("refusals", List::Refusals),
     ] {
         response
             .top

@@ -37,6 +37,7 @@ pub(crate) enum List {
     Referrers,
     Networks,
     Subjects,
+    Refusals,
 }
 
 impl Summary {
@@ -62,12 +63,12 @@ impl Summary {
     }
 
     /// Returns what this summary of `subject` contributes to [`Subject::All`]: its counts, its
-    /// cache results and miss reasons, and an entry in the list of subjects.
+    /// cache results, miss reasons and refusals, and an entry in the list of subjects.
     pub(crate) fn share_of_all(&self, subject: &Subject) -> Self {
         let mut share = self.clone();
         share
             .lists
-            .retain(|list, _| matches!(list, List::Results | List::Reasons));
+            .retain(|list, _| matches!(list, List::Results | List::Reasons | List::Refusals));
         if self.counts.requests > 0 {
             let subjects = share.lists.entry(List::Subjects).or_default();
             subjects.add(&subject.to_string(), self.counts.requests, CAPACITY);

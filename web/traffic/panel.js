@@ -111,7 +111,7 @@ function lists({ top, statuses, nodes, totals: { requests, misses } }) {
     list(texts.subjects, top.subjects, requests, subjectLink),
     list(texts.paths, top.paths, requests), list(texts.missed_paths, top.missed_paths, misses),
     list(texts.referrers, top.referrers, requests), list(texts.networks, top.networks, requests),
-    list(texts.statuses, byStatus, requests), list(texts.nodes, nodes, requests),
+    list(texts.refusals, top.refusals, requests), list(texts.statuses, byStatus, requests), list(texts.nodes, nodes, requests),
   ];
 }
 

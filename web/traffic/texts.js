@@ -19,5 +19,6 @@ export const traffic = {
   reasons: 'Why requests missed the cache', origins: 'Origins', up: 'up', down: (nodes) => `down at ${nodes.join(', ')}`,
   percentiles: (median, p95) => `Half of the responses begin within ${median} ms, and 95% within ${p95} ms.`,
   subjects: 'Sites and buckets', paths: 'Top paths', missed_paths: 'Top misses', referrers: 'Referrers', networks: 'Client networks',
+  refusals: 'Refused by guards',
   statuses: 'Statuses', nodes: 'Nodes', blobs: 'Files outside buckets',
 };

@@ -11,12 +11,13 @@ use crate::screen::{Screen, Verbatim, bytes, header_row, printable, table};
 use crate::{Connection, Outcome};
 
 /// The names of the rankings in a response, each with its column title.
-const RANKINGS: [(&str, &str); 5] = [
+const RANKINGS: [(&str, &str); 6] = [
     ("subjects", "SITE OR BUCKET"),
     ("paths", "PATH"),
     ("missed_paths", "MISSED PATH"),
     ("referrers", "REFERRER"),
     ("networks", "NETWORK"),
+    ("refusals", "REFUSED BY"),
 ];
 
 /// Arguments of `traffic`.

@@ -361,6 +361,7 @@ pub(crate) async fn roll_back(
 #[post("/-/explain")]
 pub(crate) async fn explain(
     _may: MayAdmin,
+    request: HttpRequest,
     JsonBody(visit): JsonBody<ExplainRequest>,
     service: Data<Service>,
     all_sites: Data<Sites>,
@@ -370,7 +371,8 @@ pub(crate) async fn explain(
     if service.settings.is_exposed {
         return Err(needs_lock().into());
     }
-    let explanation = Box::pin(all_sites.explain(&service, &worker, &visit)).await?;
+    let client = gossip_cdn_server::request::sender_of(&request).address;
+    let explanation = Box::pin(all_sites.explain(&service, &worker, &visit, client)).await?;
     Ok(uncached_json(explanation))
 }
 

@@ -5,6 +5,7 @@
 //!    it.
 //! 2. Before a path of a plain bucket gets anything but its own file, the node passes a read
 //!    barrier and looks again.
+//! 3. A file of a plain bucket goes out only after its own guards have agreed, whatever has led to it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -16,16 +17,19 @@ use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
 use futures_util::future::LocalBoxFuture;
 use gossip_cdn_cache::Worker;
 use gossip_cdn_protocol::model::grant::policy::{Action, Policy};
+use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_schema::site::redirects::Route;
 use gossip_cdn_schema::site::{Rules, Series};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
-use gossip_cdn_server::request::{note, reuse};
+use gossip_cdn_server::request::{note, reuse, sender_of};
 use gossip_cdn_service::auth::{Exposure, Principal, Resource, Shared};
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
-use gossip_cdn_sites::{Files, Sites, Visit, apply_file_rules, redirect, with_asked};
+use gossip_cdn_sites::{
+    Checks, Files, Rejection, Sites, Visit, apply_file_rules, redirect, with_asked,
+};
 use tokio::time::Instant;
 
 use crate::auth::may::Target as _;
@@ -96,10 +100,8 @@ impl Files for SiteBucket<'_> {
         problem
     }
 
-    /// Admits a visitor's request that will be proxied to an origin server. Fails if it has an
-    /// access key of this network, which the origin must not see. That check is skipped if
-    /// `has_site_password` is true.
-    fn admit_for_origin(&self, has_site_password: bool) -> Result<(), Error> {
+    /// Admits a visitor's request that will be proxied to an origin server.
+    fn admit_for_origin(&self) -> Result<(), Error> {
         note(self.request, |details| {
             details.kind = operations::file_request_kind("cache", self.request.method())
         });
@@ -108,7 +110,11 @@ impl Files for SiteBucket<'_> {
         if !self.request.extensions().contains::<Principal>() {
             auth::admit_visitor(self.request, self.service)?;
         }
-        if !has_site_password && auth::has_own_key(self.request, self.service)? {
+        Ok(())
+    }
+
+    fn refuse_own_key(&self) -> Result<(), Error> {
+        if auth::has_own_key(self.request, self.service)? {
             let why = "This host name belongs to another server, which must not get a key of this \
                        network. Use the node's own address.";
             return Err(Error::Invalid("key-for-origin", why.to_owned()));
@@ -152,13 +158,20 @@ impl Files for SiteBucket<'_> {
     }
 
     /// Answers directly from the objects of the bucket, for a site that has no releases.
-    async fn plain(&self) -> HttpResponse {
-        let mut response = self
-            .serve_plain_bucket()
-            .await
-            .unwrap_or_else(|error| HttpResponse::from_error(self.problem(error)));
+    async fn plain(&self, checks: &mut Checks<'_>) -> Result<HttpResponse, Rejection> {
+        let result = match self.route_plain(checks).await {
+            Ok(routed) => {
+                if let Some(key) = self.file_of(&routed) {
+                    checks.check_file(&key, &routed.route, &[]).await?;
+                }
+                self.send_plain(&routed).await
+            }
+            Err(error) => Err(error),
+        };
+        let mut response =
+            result.unwrap_or_else(|error| HttpResponse::from_error(self.problem(error)));
         auth::finish(self.request, &mut response);
-        response
+        Ok(response)
     }
 
     /// Answers with `status` and the object `key`, which holds a file of one of the site's
@@ -188,40 +201,110 @@ enum Dates {
     Unreliable,
 }
 
+/// A request for a plain bucket that its client may make.
+struct Routed {
+    path: KeyPath,
+    route: Route,
+    /// The bucket's rules for redirects and headers.
+    rules: Arc<Rules>,
+}
+
 impl SiteBucket<'_> {
-    /// Serves a site that has no releases directly from the objects of its bucket, and applies the
-    /// bucket's rules for redirects and headers.
-    async fn serve_plain_bucket(&self) -> Result<HttpResponse, Error> {
+    /// Admits and routes a request to a site that is served directly from its bucket.
+    async fn route_plain(&self, checks: &Checks<'_>) -> Result<Routed, Error> {
         let Self {
             request,
             service,
             name,
         } = *self;
         let escaped_key = request.path().strip_prefix('/').unwrap_or_default();
-        let path = &KeyPath::new(service.buckets.owner, &name.record.name, escaped_key)?;
-        auth::admit(request, service, Some(path.clone()), None).await?;
-        // An open node (one without access keys) treats every client as fully authorized. But a
-        // site's visitors need reads only as fresh as those of anonymous clients.
-        if !service.settings.is_locked {
-            request
-                .extensions_mut()
-                .insert(Rc::new(Freshness::anonymous()));
-        }
-        if auth::carried_link(request).is_some() {
-            // No rules apply, because a redirect or a header could pass the link on to another
-            // server.
-            auth::check_fresh(request, Action::GetObject, path.resource()).await?;
-            return super::respond(request, service, path, ContentPolicy::Site).await;
+        let path = KeyPath::new(service.buckets.owner, &name.record.name, escaped_key)?;
+        self.admit_plain(&path, checks).await?;
+        if is_folder(&path.key) && super::wants_zip(request) && checks.guards_part_of(&path.key) {
+            let why = "A guard of this site covers files in this folder, so it has no zip archive. \
+                       Use the node's own address.";
+            return Err(Error::Invalid("guarded-folder", why.to_owned()));
         }
 
-        let (rules, route) = self.find_route(path).await?;
+        let (rules, route) = if auth::carried_link(request).is_some() {
+            // No rules apply, because a redirect or a header could pass the link on to another
+            // server.
+            (Arc::default(), Route::NotFound)
+        } else {
+            self.find_route(&path).await?
+        };
         let target = match &route {
             Route::File(key) | Route::Rewrite(key, _) => path.with_key(key.clone()),
             Route::Redirect(..) | Route::Proxy(_) | Route::NotFound => path.clone(),
         };
         auth::check_fresh(request, Action::GetObject, target.resource()).await?;
 
-        let mut response = match &route {
+        // The right to one object reveals no earlier version of it, and no folder of its name.
+        if checks.opens_private_file() && route == Route::NotFound {
+            return Err(Error::UnknownKey);
+        }
+        Ok(Routed { path, route, rules })
+    }
+
+    /// Finds out what the client may read. After a guard that opens the object at `path`, or that
+    /// has taken `Authorization` for a password, the client is a visitor without a key.
+    async fn admit_plain(&self, path: &KeyPath, checks: &Checks<'_>) -> Result<(), Error> {
+        let Self {
+            request, service, ..
+        } = *self;
+        if checks.opens_private_file() || checks.has_password() {
+            auth::admit_visitor(request, service)?;
+            let visitor = if checks.opens_private_file() {
+                Principal::reader_of(Shared::Blob(path.id()), None)
+            } else {
+                service.anonymous()
+            };
+            let visitor = visitor.under(|| auth::circumstances(request));
+            let visitor = visitor.at(sender_of(request).address);
+            request.extensions_mut().insert(visitor);
+            request.extensions_mut().insert(path.clone());
+        } else {
+            auth::admit(request, service, Some(path.clone()), None).await?;
+        }
+        // An open node (one without access keys) treats every client as fully authorized. But a
+        // site's visitors need reads only as fresh as those of anonymous clients.
+        if !service.settings.is_locked {
+            let freshness = Rc::new(Freshness::anonymous());
+            request.extensions_mut().insert(freshness);
+        }
+        Ok(())
+    }
+
+    /// Returns the key of the file to which the route leads, or of the page for a missing one.
+    fn file_of(&self, routed: &Routed) -> Option<String> {
+        match &routed.route {
+            Route::File(key) | Route::Rewrite(key, _) => Some(key.clone()),
+            Route::Redirect(..) | Route::Proxy(_) => None,
+            // A request with a shared link gets no error page.
+            Route::NotFound if auth::carried_link(self.request).is_some() => None,
+            Route::NotFound => {
+                let page = routed.path.with_key("404.html".to_owned());
+                let principal = auth::principal(self.request);
+                let is_sent = !matches!(super::has_object(self.service, &page), Ok(false))
+                    && (self.service).allows(&principal, Action::GetObject, page.resource());
+                is_sent.then_some(page.key)
+            }
+        }
+    }
+
+    /// Answers a routed request, and applies the bucket's rules for headers.
+    async fn send_plain(&self, routed: &Routed) -> Result<HttpResponse, Error> {
+        let Self {
+            request,
+            service,
+            name,
+        } = *self;
+        let Routed { path, route, rules } = routed;
+        let target = match route {
+            Route::File(key) | Route::Rewrite(key, _) => path.with_key(key.clone()),
+            Route::Redirect(..) | Route::Proxy(_) | Route::NotFound => path.clone(),
+        };
+        let mut response = match route {
             Route::Redirect(location, status) => redirect(location, *status),
             Route::File(_) => self.send_object(&target, 200, Dates::Reliable).await?,
             Route::Rewrite(_, status) => {
@@ -235,7 +318,7 @@ impl SiteBucket<'_> {
             }
         };
         with_asked(request, &name.host, |asked| {
-            apply_file_rules(&mut response, &rules, asked, &route)
+            apply_file_rules(&mut response, rules, asked, route)
         });
         Ok(response)
     }

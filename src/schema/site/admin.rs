@@ -64,6 +64,8 @@ pub struct ExplainResponse {
     pub rules: Vec<String>,
     /// The restrictions that a visitor has to meet.
     pub access: Vec<String>,
+    /// The guard that would refuse this request from the client's address, and why; or null.
+    pub refusal: Option<String>,
     /// What answers the request.
     pub source: String,
     /// For an origin: how the request is sent, what the origin has answered now, and why that is or

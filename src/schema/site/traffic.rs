@@ -80,7 +80,7 @@ pub struct TrafficResponse {
     /// For each server of the origins, the nodes that find it down now.
     pub origins: BTreeMap<String, Vec<String>>,
     /// The most frequent `paths`, `missed_paths`, `referrers` and `networks` of a site or a bucket;
-    /// for `all`, the busiest `subjects`.
+    /// for `all`, the busiest `subjects`. `refusals` has the guards that have refused requests.
     pub top: BTreeMap<String, Vec<Ranked>>,
     /// How many lines are missing from the access log.
     pub dropped_log_lines: u64,

@@ -44,6 +44,8 @@ pub struct Finished {
     pub micros: u64,
     /// `None` if the response has neither a file nor an origin.
     pub cache: Option<CacheResult>,
+    /// The guard of a site that has refused it, such as `password`.
+    pub refused_by: Option<&'static str>,
 }
 
 /// Reports a request when the body of its response drops it.

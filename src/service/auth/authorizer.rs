@@ -223,9 +223,11 @@ impl Authorizer {
         if !is_read || !link.may_read || !link.shared.opens(question.resource) {
             return Ok(false);
         }
+        let circumstances = principal.circumstances.as_deref();
         let Some(creator) = creator_of_link(principal) else {
-            // The visitor of a site reads its releases, and such a bucket has no policy.
-            return Ok(true);
+            // A site has let its visitor read this. Only a `Deny` overrules that.
+            let query = question.query(OWN_RIGHTS, circumstances);
+            return Ok(decide(&query, &Requester::default()).denied == Truth::No);
         };
 
         self.require_current_settings(question.resource)?;
@@ -233,7 +235,6 @@ impl Authorizer {
             is_exempt: false,
             ..self.requester(&creator, identities)?
         };
-        let circumstances = principal.circumstances.as_deref();
         let sharing = Query {
             action: Action::Share,
             target: target_of(Action::Share, question.resource),

@@ -168,7 +168,11 @@ impl Service {
     }
 
     /// Returns the keys under `prefix` with a public ACL, but at most one more than [`MAX_FILES`].
-    async fn public_keys(&self, bucket: &str, prefix: &str) -> Result<Vec<String>, Error> {
+    pub(crate) async fn public_keys(
+        &self,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Vec<String>, Error> {
         let mut keys = Vec::new();
         let mut next = Some(String::new());
         while let Some(after) = &next

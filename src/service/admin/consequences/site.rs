@@ -3,6 +3,8 @@
 //! Guards add up. In all else, a later rule overrides an earlier one. So the fact of a rule names
 //! the later rules that may override it, and changes with their order.
 
+use std::collections::BTreeMap;
+
 use gossip_cdn_protocol::model::bucket::site::{
     FileSource, OriginSettings, SiteRule, SiteSettings,
 };
@@ -22,8 +24,7 @@ pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
         purge_from,
         origins,
         rules,
-        // A signer has rights only through the rules that name it.
-        signers: _,
+        signers,
     } = site;
     let source = match files {
         FileSource::Releases => "its releases",
@@ -47,7 +48,8 @@ pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
         add_origin(&mut facts, name, origin);
     }
     for (index, rule) in rules.iter().enumerate() {
-        add_rule(&mut facts, name, rule, &rules[index + 1..]);
+        add_guards(&mut facts, name, rule, (signers, origins));
+        add_route(&mut facts, name, rule, &rules[index + 1..]);
     }
     facts
 }
@@ -65,10 +67,11 @@ fn add_origin(facts: &mut Vec<Fact>, site: &str, (name, origin): (&String, &Orig
         request_headers,
         proxy_paths,
         preview_proxy_paths,
+        own_paths,
+        own_cookies,
+        copy_headers,
+        // This is a detail of the guards that ask the origin.
         check: _,
-        own_paths: _,
-        own_cookies: _,
-        copy_headers: _,
         timeout: _,
         max_requests: _,
         shield: _,
@@ -84,19 +87,39 @@ fn add_origin(facts: &mut Vec<Fact>, site: &str, (name, origin): (&String, &Orig
             facts.push(fact(Kind::Grant, Topic::Site, site, text));
         }
     }
+
+    for path in own_paths {
+        let place = place_of(site, None, path);
+        let text = format!("the way to the origin {name} without a login, for {place}");
+        facts.push(fact(Kind::Route, Topic::Site, site, text));
+    }
+    // Without these, an origin would learn the sessions of visitors, or believe a forged identity.
+    for (names, what) in [(own_cookies, "cookie"), (copy_headers, "header")] {
+        for reserved in names {
+            let text = format!("the reservation of the {what} {reserved} for {name} of {site}");
+            facts.push(fact(Kind::Restriction, Topic::Guard, site, text));
+        }
+    }
 }
 
-/// Adds the facts of a rule. `later` are the rules that follow it.
-fn add_rule(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRule]) {
+/// The signers and the origins of a site, by their names.
+type Judges<'a> = (
+    &'a BTreeMap<String, String>,
+    &'a BTreeMap<String, OriginSettings>,
+);
+
+/// Adds the facts of the guards of a rule.
+fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, (signers, origins): Judges<'_>) {
     let SiteRule {
         path,
         host,
         password,
         allow,
         rate,
-        signed_by: _,
-        forward_auth: _,
-        private_files: _,
+        signed_by,
+        forward_auth,
+        private_files,
+        // These are the rule's route.
         origin: _,
         upgrades: _,
         redirect: _,
@@ -129,7 +152,29 @@ fn add_rule(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRul
     if let Some(rate) = rate {
         facts.push(guard("rate limit").with_detail(rate));
     }
-    // The other settings decide where a response comes from, and who shares it.
+    if let Some(names) = signed_by {
+        facts.push(guard("need of a signature"));
+        for name in names {
+            let text = format!("the URLs and cookies that {name} signs for {place}");
+            facts.push(fact(Kind::Grant, Topic::Site, site, text).with_detail(signers.get(name)));
+        }
+    }
+    if let Some(name) = forward_auth {
+        // Another server, or another question to it, may admit other visitors.
+        let server = origins.get(name);
+        let server = server.map(|it| (&it.urls, &it.check, &it.host, &it.request_headers));
+        facts.push(guard(&format!("login at {name}")).with_detail(server));
+    }
+    if *private_files {
+        let text = format!("the right to read private files after the guards of {place}");
+        facts.push(fact(Kind::Grant, Topic::Site, site, text));
+    }
+}
+
+/// Adds the fact of the other settings of a rule, which decide where a response comes from, and who
+/// shares it. `later` are the rules that follow it.
+fn add_route(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRule]) {
+    let place = place_of(site, rule.host.as_deref(), &rule.path);
     if let Some(routing) = routing_of(rule) {
         let overrides = |it: &&SiteRule| routing_of(it).is_some() && may_overlap(it, rule);
         let overriding = later
@@ -152,6 +197,9 @@ fn routing_of(rule: &SiteRule) -> Option<SiteRule> {
         password: None,
         allow: None,
         rate: None,
+        signed_by: None,
+        forward_auth: None,
+        private_files: false,
         ..rule.clone()
     };
     let empty = SiteRule {
@@ -176,12 +224,13 @@ fn may_overlap(one: &SiteRule, other: &SiteRule) -> bool {
 impl Service {
     /// Returns what giving the bucket `name` the settings `site` does to things outside those
     /// settings. A site that no longer uses its releases loses their passwords, unless its rules
-    /// have them too.
+    /// have them too. Fails if a new guard would cover a public object.
     pub async fn side_effects_of_site(
         &self,
         name: &str,
         site: &SiteSettings,
     ) -> Result<Vec<Consequence>, Error> {
+        self.check_guarded_files(name, site).await?;
         let bucket = self.buckets.bucket(name)?;
         let Some(old_site) = bucket.and_then(|bucket| bucket.config.site) else {
             return Ok(Vec::new());

@@ -1,0 +1,410 @@
+//! Checks one request against the guards of a site, in this order: address, rate, signature,
+//! password, forward auth.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use actix_web::dev::RequestHead;
+use actix_web::http::header::{HeaderMap, HeaderValue};
+use actix_web::web::Data;
+use gossip_cdn_cache::{Destination, HeaderChanges, Origin, Sharing, Terms, Worker};
+use gossip_cdn_protocol::WallTime;
+use gossip_cdn_protocol::model::bucket::site::RELEASE_PREFIX;
+use gossip_cdn_schema::keys::{escaped, is_folder};
+use gossip_cdn_schema::site::Password;
+use gossip_cdn_schema::site::forwarding::as_gateways_read;
+use gossip_cdn_schema::site::paths::{Glob, Spellings};
+use gossip_cdn_schema::site::redirects::Route;
+use gossip_cdn_server::guard::host_port;
+use gossip_cdn_server::passwords::Passwords;
+use gossip_cdn_server::problem::Problem;
+use gossip_cdn_service::sites::SiteName;
+use gossip_cdn_service::sites::guarded::guarded_prefixes;
+use percent_encoding::percent_decode_str;
+
+use super::canonical::{canonical, with_query};
+use super::login::Login;
+use super::passwords::has_valid_login;
+use super::signature::{SignatureError, SignedRequest};
+use super::{Credentials, Guard, Refusal, Rejection};
+use crate::site::Site;
+
+/// A request, as far as the guards read it.
+pub(crate) struct Visitor<'a> {
+    /// The request, from which [`Credentials::take`] has removed the credentials.
+    pub(crate) request: &'a RequestHead,
+    pub(crate) is_https: bool,
+    pub(crate) address: IpAddr,
+    pub(crate) now: WallTime,
+    /// Fails if the request has an access key of this network, which no login server may see. It is
+    /// `None` for a request that is only explained, and that no rate limit counts.
+    pub(crate) refuse_own_key: Option<&'a dyn Fn() -> Result<(), Problem>>,
+}
+
+/// What a request leads to.
+#[derive(Clone, Copy)]
+pub(crate) enum Target<'a> {
+    /// Its own path.
+    Own,
+    /// The file that its own path stands for, such as `a/index.html` for `/a/`.
+    OwnFile(&'a str),
+    /// Another file.
+    OtherFile(&'a str),
+    /// The path and the query of a proxy rule.
+    Proxy(&'a str),
+    /// A path in a header such as `X-Original-URL`. That header is removed if a guard would have to
+    /// judge the path.
+    Override,
+}
+
+impl<'a> Target<'a> {
+    /// Returns the target for the file `key`, to which `route` has led.
+    pub(crate) fn of_file(key: &'a str, route: &Route) -> Self {
+        if matches!(route, Route::File(_)) {
+            Self::OwnFile(key)
+        } else {
+            Self::OtherFile(key)
+        }
+    }
+}
+
+/// Checks one request against the guards of a site, and remembers what they have required.
+pub struct Checks<'a> {
+    pub(super) visitor: Visitor<'a>,
+    pub(super) credentials: Credentials,
+    pub(super) name: &'a SiteName,
+    pub(super) site: &'a Site,
+    pub(super) worker: &'a Data<Worker>,
+    passwords: &'a Passwords,
+    /// The login server that answers the request itself.
+    pub(crate) own_login: Option<&'a Login>,
+    /// The positions of the rules whose addresses, rates and passwords were checked.
+    checked_rules: Vec<usize>,
+    /// The lists of signers whose signature was verified, each with a path and a query.
+    signed: Vec<(&'a [String], String)>,
+    /// The names of the login servers that have agreed, each with a path and a query.
+    consents: Vec<(&'a str, String)>,
+    /// The headers that the login servers have set for the origin.
+    pub(super) copied: HeaderMap,
+    /// The `Set-Cookie` headers of their consents.
+    pub(crate) new_cookies: Vec<HeaderValue>,
+    /// Whether any guard applies.
+    pub(crate) is_guarded: bool,
+    /// Whether a guard other than a rate limit applies, so that no other cache may store the
+    /// response.
+    pub(crate) is_restricted: bool,
+    /// Whether a signature or a login server has judged a path.
+    has_judged_path: bool,
+    pub(super) has_password: bool,
+    opens_private_file: bool,
+}
+
+impl<'a> Checks<'a> {
+    pub(crate) fn new(
+        visitor: Visitor<'a>,
+        credentials: Credentials,
+        (name, site): (&'a SiteName, &'a Site),
+        worker: &'a Data<Worker>,
+        passwords: &'a Passwords,
+    ) -> Self {
+        let path = visitor.request.uri.path();
+        Self {
+            own_login: site.logins.iter().find(|login| login.owns(path)),
+            visitor,
+            credentials,
+            name,
+            site,
+            worker,
+            passwords,
+            checked_rules: Vec::new(),
+            signed: Vec::new(),
+            consents: Vec::new(),
+            copied: HeaderMap::new(),
+            new_cookies: Vec::new(),
+            is_guarded: false,
+            is_restricted: false,
+            has_judged_path: false,
+            has_password: false,
+            opens_private_file: false,
+        }
+    }
+
+    /// Checks the site's guards for `path`, which is a spelling of `target`, and those of
+    /// `release_passwords` that match it. What an earlier call has checked is not checked again.
+    pub(crate) async fn check(
+        &mut self,
+        path: &Spellings,
+        target: Target<'_>,
+        release_passwords: &[Password],
+    ) -> Result<(), Rejection> {
+        let site = self.site;
+        let is_unguarded = site.rules.guarding(self.name, path).next().is_none();
+        if is_unguarded && release_passwords.is_empty() {
+            return Ok(());
+        }
+        Box::pin(self.check_in_order(path, target, release_passwords)).await
+    }
+
+    /// Checks the guards of every path that leads to the file `key`, so that neither a rewrite nor
+    /// a shorter URL bypasses them. `route` has led there.
+    pub async fn check_file(
+        &mut self,
+        key: &str,
+        route: &Route,
+        release_passwords: &[Password],
+    ) -> Result<(), Rejection> {
+        let target = Target::of_file(key, route);
+        for spellings in Spellings::of_file(key) {
+            self.check(&spellings, target, release_passwords).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_in_order(
+        &mut self,
+        path: &Spellings,
+        target: Target<'_>,
+        release_passwords: &[Password],
+    ) -> Result<(), Rejection> {
+        let site = self.site;
+        let rules = Vec::from_iter(site.rules.guarding(self.name, path));
+        let mut new_rules = rules.clone();
+        new_rules.retain(|(position, ..)| !self.checked_rules.contains(position));
+        for (position, _, guard) in &new_rules {
+            self.checked_rules.push(*position);
+            self.is_guarded = true;
+            self.is_restricted |= guard.allow.is_some() || guard.judges_path();
+        }
+
+        // Addresses come first, so that a visitor from a forbidden address cannot try a password,
+        // or even learn that there is one.
+        for (_, label, guard) in &new_rules {
+            self.check_address(guard).map_err(|why| why.by(label))?;
+        }
+        for (_, label, guard) in &new_rules {
+            self.check_rate(guard).map_err(|why| why.by(label))?;
+        }
+        for (_, label, guard) in &rules {
+            let verdict = self.check_signature(guard, target);
+            verdict.map_err(|why| why.by(label))?;
+        }
+        for (_, label, guard) in &new_rules {
+            if let Some(logins) = &guard.passwords {
+                let verdict = self.check_password(logins).await;
+                verdict.map_err(|why| why.by(label))?;
+            }
+        }
+        for password in release_passwords {
+            if Glob::new(&password.path).may_match(path) {
+                let verdict = self.check_password(&password.logins).await;
+                verdict.map_err(|why| why.by("the release"))?;
+            }
+        }
+        for (_, label, guard) in &rules {
+            self.check_forward_auth(guard, target, label).await?;
+        }
+
+        if matches!(target, Target::Own) {
+            self.opens_private_file = rules.iter().any(|(.., guard)| self.is_opened_by(guard));
+        }
+        Ok(())
+    }
+
+    fn check_address(&self, guard: &Guard) -> Result<(), Refusal> {
+        if let Some(ranges) = &guard.allow
+            && !ranges.iter().any(|it| it.contains(self.visitor.address))
+        {
+            return Err(Refusal::Address);
+        }
+        Ok(())
+    }
+
+    fn check_rate(&self, guard: &Guard) -> Result<(), Refusal> {
+        let is_real_request = self.visitor.refuse_own_key.is_some();
+        match &guard.rate {
+            Some(limiter) if is_real_request => {
+                limiter.take(self.visitor.address).map_err(Refusal::Rate)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Fails unless the request has the user name and the password of one of `logins`.
+    async fn check_password(&mut self, logins: &[String]) -> Result<(), Refusal> {
+        self.is_guarded = true;
+        self.is_restricted = true;
+        self.has_password = true;
+        let headers = &self.visitor.request.headers;
+        match has_valid_login(self.passwords, logins, headers, self.visitor.address).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err(Refusal::Password),
+            Err(wait) => Err(Refusal::Rate(wait)),
+        }
+    }
+
+    fn check_signature(&mut self, guard: &'a Guard, target: Target<'_>) -> Result<(), Refusal> {
+        let Some(names) = &guard.signed_by else {
+            return Ok(());
+        };
+        // A signature for `/a/` covers the file that this path stands for.
+        let target = match target {
+            Target::OwnFile(_) => Target::Own,
+            Target::Own | Target::OtherFile(_) | Target::Proxy(_) | Target::Override => target,
+        };
+        let Some(uri) = self.judged_uri(target)? else {
+            return Ok(());
+        };
+        if self.signed.contains(&(names, uri.clone())) {
+            return Ok(());
+        }
+        let Some(signature) = &self.credentials.signature else {
+            return Err(Refusal::Signature(SignatureError::Missing));
+        };
+
+        let visitor = &self.visitor;
+        let request = SignedRequest {
+            scheme: if visitor.is_https { "https" } else { "http" },
+            host: &match host_port(visitor.request) {
+                Some(port) => format!("{}:{port}", self.name.host),
+                None => self.name.host.clone(),
+            },
+            sent_path: if matches!(target, Target::Own) {
+                &self.credentials.sent_path
+            } else {
+                &uri
+            },
+            canonical_path: &uri,
+            address: visitor.address,
+            now: visitor.now,
+        };
+        let verdict = signature.verify(&self.site.signers, names, &request);
+        verdict.map_err(Refusal::Signature)?;
+        self.signed.push((names, uri));
+        Ok(())
+    }
+
+    async fn check_forward_auth(
+        &mut self,
+        guard: &Guard,
+        target: Target<'_>,
+        label: &str,
+    ) -> Result<(), Rejection> {
+        let Some(name) = &guard.forward_auth else {
+            return Ok(());
+        };
+        let site = self.site;
+        let login = site.logins.iter().find(|login| login.origin == *name);
+        let login = login.ok_or_else(|| Problem::internal("a rule names no login server"))?;
+        let Some(uri) = self.judged_uri(target).map_err(|why| why.by(label))? else {
+            return Ok(());
+        };
+        let question = (login.origin.as_str(), uri);
+        let is_own_path = self.own_login.is_some_and(|own| own.origin == *name);
+        if is_own_path || self.consents.contains(&question) {
+            return Ok(());
+        }
+
+        if let Some(refuse_own_key) = self.visitor.refuse_own_key
+            && !self.has_password
+        {
+            refuse_own_key()?;
+        }
+        let consent = self.ask(login, &question.1).await;
+        self.on_consent(login, &consent.map_err(|why| why.by(label))?);
+        self.consents.push(question);
+        Ok(())
+    }
+
+    /// Returns the canonical path and the query of `target`, or `None` if it is an override.
+    fn judged_uri(&mut self, target: Target<'_>) -> Result<Option<String>, Refusal> {
+        let own = &self.visitor.request.uri;
+        let uri = match target {
+            Target::Override => return Ok(None),
+            // The source gets the request's path as it is now.
+            Target::Own => {
+                let uri = with_query(own.path(), own.query());
+                canonical(&uri).filter(|canonical| *canonical == uri)
+            }
+            Target::OwnFile(key) | Target::OtherFile(key) => {
+                canonical(&with_query(&format!("/{}", escaped(key)), own.query()))
+            }
+            Target::Proxy(uri) => canonical(uri),
+        };
+        self.has_judged_path = true;
+        uri.map(Some).ok_or(Refusal::AmbiguousPath)
+    }
+
+    /// Returns whether `guard` opens the private object that the request's path names.
+    fn is_opened_by(&self, guard: &Guard) -> bool {
+        let Some(pattern) = &guard.private_files else {
+            return false;
+        };
+        let path = self.visitor.request.uri.path();
+        let decoded = percent_decode_str(path).decode_utf8_lossy();
+        let key = decoded.strip_prefix('/').unwrap_or_default();
+        pattern.matches(path) && !is_folder(key) && !key.starts_with(RELEASE_PREFIX)
+    }
+
+    /// Returns whether the visitor may download the object that the request's path names, even if
+    /// it is private.
+    pub fn opens_private_file(&self) -> bool {
+        self.opens_private_file
+    }
+
+    /// Returns whether a guard may cover a file in `folder` of the site's bucket.
+    pub fn guards_part_of(&self, folder: &str) -> bool {
+        let folder = folder.to_lowercase();
+        guarded_prefixes(&self.name.record.settings)
+            .iter()
+            .map(|prefix| prefix.to_lowercase())
+            .any(|prefix| prefix.starts_with(&folder) || folder.starts_with(&prefix))
+    }
+
+    /// Returns whether `Authorization` has a password of the site, and so no access key.
+    pub fn has_password(&self) -> bool {
+        self.has_password
+    }
+
+    /// Describes for the cache how the request goes to `origin`, after all checks. No header that
+    /// overrides its path is forwarded.
+    pub(crate) fn destination<'d>(
+        &self,
+        origin: &'d Arc<Origin>,
+        mut terms: Terms,
+        mut sharing: Sharing<'d>,
+    ) -> Destination<'d>
+    where
+        'a: 'd,
+    {
+        let copied_names = &self.site.copied_headers;
+        let changes = match self.own_login {
+            Some(login) => {
+                let uri = &self.visitor.request.uri;
+                self.changes_for_login(login, &with_query(uri.path(), uri.query()))
+            }
+            None => HeaderChanges {
+                removes_overrides: self.has_judged_path,
+                removed: copied_names.clone(),
+                added: self.copied.clone(),
+            },
+        };
+        // A response for a visitor whom the origin knows is not for anybody else.
+        sharing.bypass |= !changes.added.is_empty();
+
+        // The proxy rule of a release cannot set these headers either.
+        let is_copied = |name: &str| copied_names.iter().any(|it| *it == as_gateways_read(name));
+        terms.headers.retain(|(name, _)| !is_copied(name));
+        if let Some(target) = &mut terms.target {
+            *target = self.site.path_for_source(self.name, target);
+        }
+        Destination {
+            origin,
+            name: &self.name.host,
+            terms,
+            sharing,
+            has_site_password: self.has_password,
+            keeps_path_override: false,
+            changes,
+        }
+    }
+}
