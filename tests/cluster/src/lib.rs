@@ -24,6 +24,7 @@ mod node;
 pub mod overtime;
 pub mod peers;
 mod server;
+pub mod signer;
 mod sites;
 mod transport;
 pub mod voice;

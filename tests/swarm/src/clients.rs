@@ -6,6 +6,7 @@ pub(crate) mod copies;
 pub(crate) mod encryption;
 pub(crate) mod events;
 pub(crate) mod eventual;
+pub(crate) mod guards;
 pub(crate) mod keys;
 pub(crate) mod lifecycle;
 pub(crate) mod links;

@@ -64,6 +64,7 @@ pub(crate) const TABLE: &[Row] = &[
     row::<clients::many_files::ManyFiles>(Role::Client, "many-files"),
     row::<clients::events::Events>(Role::Client, "events"),
     row::<clients::sites::Sites>(Role::Client, "sites"),
+    row::<clients::guards::Guards>(Role::Client, "guards"),
     row::<clients::cache::Cache>(Role::Client, "cache"),
     row::<clients::public::PublicBuckets>(Role::Client, "public-buckets"),
     row::<clients::keys::Keys>(Role::Client, "keys"),

@@ -23,6 +23,7 @@ use self::lists::{Consequence, Receipt, Trail};
 use self::probes::{Answers, Difference};
 use self::scene::Scene;
 use crate::actor::Actor;
+use crate::clients::guards::judge_login;
 use crate::clients::web_server::{Response, serve};
 use crate::exclusive::Exclusive;
 use crate::features::Feature;
@@ -38,7 +39,7 @@ const CHANGES: usize = 12;
 
 #[derive(Default)]
 pub(crate) struct Consequences {
-    /// The URL of a web server that answers every request.
+    /// The URL of a web server that answers every request, and checks logins at `/check`.
     origin: Exclusive<String>,
     /// The buckets of all steps.
     buckets: Exclusive<Vec<String>>,
@@ -55,10 +56,15 @@ impl Feature for Consequences {
     }
 
     fn set_up(&self, _actor: &mut Actor) {
-        self.origin.set(serve(|_| Response {
-            status: 200,
-            cache_control: "max-age=60",
-            body: "a page".into(),
+        self.origin.set(serve(|request| {
+            if request.path == "/check" {
+                return judge_login(request);
+            }
+            Response {
+                status: 200,
+                cache_control: "max-age=60",
+                body: "a page".into(),
+            }
         }));
     }
 

@@ -47,7 +47,9 @@ impl Consequence {
             ("site" | "guard", Party::Visitor { has_login, .. }) => {
                 let places = [format!("/{}* of ", probe.folder), "/* of ".to_owned()];
                 let is_here = places.iter().any(|place| says(format!(" for {place}")));
-                let is_for_others = self.text.contains(" the login ") && !has_login;
+                let names_credential = self.text.contains(" signs for ")
+                    || (self.text.contains(" the login ") && !self.text.contains(" login at "));
+                let is_for_others = names_credential && !has_login;
                 (is_here || !self.text.contains(" for /")) && !is_for_others
             }
             _ => false,

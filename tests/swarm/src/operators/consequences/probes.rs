@@ -1,16 +1,20 @@
 //! Finds out by real requests who gets what.
 
 use std::fmt;
+use std::sync::LazyLock;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use gossip_cdn_cluster::signer::{as_cookies, custom};
 
 use super::scene::{FOLDERS, Key, Link, Scene};
 use crate::actor::Actor;
+use crate::clients::guards::SESSION;
 use crate::request::{Reply, Request, Sender};
 
-/// The login that one of the visitors has.
+/// The login that one of the visitors has, besides a session and a signature.
 pub(super) const LOGIN: &str = "ada:open-sesame";
+static SIGNATURE: LazyLock<String> = LazyLock::new(|| as_cookies(&custom("*")));
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Party {
@@ -67,9 +71,9 @@ impl Probe {
         }
         for site in &scene.sites {
             let [first, second] = site.hosts();
-            let mut visitors = vec![(first.clone(), false)];
+            let mut visitors = vec![(first.clone(), false), (first, true)];
             if site.origin.is_some() {
-                visitors.extend([(first, true), (second, false)]);
+                visitors.push((second, false));
             }
             for (host, has_login) in visitors {
                 probes.extend(FOLDERS.map(|folder| Self {
@@ -117,7 +121,10 @@ impl Probe {
                     return request;
                 }
                 let login = format!("Basic {}", BASE64_STANDARD.encode(LOGIN));
-                request.header("authorization", login)
+                let cookies = format!("{SESSION}; {}", *SIGNATURE);
+                request
+                    .header("authorization", login)
+                    .header("cookie", cookies)
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Draws the settings of sites.
 
+use gossip_cdn_cluster::signer::{OTHER_PUBLIC_KEY, PUBLIC_KEY};
 use rand::RngExt as _;
 use serde_json::{Value, json};
 
@@ -10,8 +11,7 @@ use crate::request::Request;
 
 pub(super) struct Site {
     pub(super) name: String,
-    /// The URL of the server that it stands in front of. Without one it serves its bucket, and can
-    /// have no passwords and no limits on addresses.
+    /// The URL of the server that it stands in front of. Without one it serves its bucket.
     pub(super) origin: Option<String>,
     /// The rules that were drawn last.
     rules: Vec<Value>,
@@ -63,9 +63,20 @@ impl Site {
         let mut domains = self.hosts().to_vec();
         let redirects = Vec::from_iter(domains.pop_if(|_| actor.chance(15)));
         let mut settings = json!({"domains": domains, "redirect_from": redirects});
+        let key = if actor.chance(85) {
+            PUBLIC_KEY
+        } else {
+            OTHER_PUBLIC_KEY
+        };
+        settings["signers"] = json!({"shop": key, "other": OTHER_PUBLIC_KEY});
         let mut rules = self.rules.clone();
         if let Some(url) = &self.origin {
-            settings["origins"] = json!({"app": {"urls": [url]}});
+            // At times, the login server is asked at a path that admits everybody.
+            let check = if actor.chance(85) { "/check" } else { "/" };
+            settings["origins"] = json!({
+                "app": {"urls": [url]},
+                "login": {"urls": [url], "check": check},
+            });
             rules.insert(0, json!({"path": "/*", "origin": "app"}));
         } else {
             settings["files"] = json!("bucket");
@@ -78,6 +89,8 @@ impl Site {
         let mut choices = vec![
             json!({"redirect": "https://example.org/"}),
             json!({"origin": "files"}),
+            json!({"signed_by": ["shop"]}),
+            json!({"signed_by": ["other"]}),
         ];
         if self.origin.is_some() {
             choices.extend([
@@ -87,6 +100,12 @@ impl Site {
                 json!({"password": ["bob:somebody-else", LOGIN]}),
                 json!({"allow": ["127.0.0.0/8"]}),
                 json!({"allow": ["198.51.100.0/24"]}),
+                json!({"forward_auth": "login"}),
+            ]);
+        } else {
+            choices.extend([
+                json!({"signed_by": ["shop"], "private_files": true}),
+                json!({"password": [LOGIN], "private_files": true}),
             ]);
         }
         let mut rule = actor.pick(&choices).unwrap();
