@@ -34,7 +34,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme
 use tokio::time::Instant;
 
 use self::dialer::Dialer;
-use crate::origins::Origin;
+use crate::origins::{Origin, OriginConfig, PublicUrl};
 
 /// How long an idle connection is kept. Apache and Node.js close theirs after five seconds.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -55,7 +55,8 @@ type Client = hyper_util::client::legacy::Client<Connector, Outgoing>;
 
 /// The connections of one thread.
 pub(crate) struct Connections {
-    authorities: Arc<RootCertStore>,
+    /// The authorities that the machine trusts.
+    pub(crate) authorities: Arc<RootCertStore>,
     /// By the names without `Host`, and by the memory address of the origin.
     clients: RefCell<BTreeMap<(Names, *const Origin), Clients>>,
     /// When all clients were last replaced.
@@ -123,6 +124,29 @@ pub fn authorities_in(pem: &str) -> Option<RootCertStore> {
 }
 
 impl Names {
+    /// Chooses the names that an origin gets in `Host` and in TLS when a visitor asks for `url`.
+    pub(crate) fn new(config: &OriginConfig, url: &PublicUrl, is_for_proxy_rule: bool) -> Self {
+        // A mirror, and the target of a proxy rule, get the name in their own URL instead of the
+        // visitor's. `None` stands for that name.
+        let uses_own_name = config.is_mirror || is_for_proxy_rule;
+        let host = match &config.host {
+            Some(host) => Some(host.clone()),
+            None if uses_own_name => None,
+            None => Some(url.host()),
+        };
+        let host_without_port = host.as_ref().and_then(|host| host.split(':').next());
+        let tls = config
+            .sni
+            .as_deref()
+            .or(host_without_port)
+            .map(str::to_owned);
+        Self {
+            public: url.name.clone(),
+            host,
+            tls,
+        }
+    }
+
     /// Begins a request with this `Host`. Without one, the HTTP client sends the name in `url`.
     pub(crate) fn request(&self, method: &str, url: &str) -> http1::request::Builder {
         let request = http1::Request::builder().method(method).uri(url);

@@ -58,6 +58,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use actix_web::web::Data;
+use gossip_cdn_platform::tls;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_server::pool::Pool;
@@ -82,6 +83,7 @@ pub use self::origins::{Origin, OriginConfig, Terms};
 use self::purges::PurgeLog;
 pub use self::rules::sharing::{Sharing, without_parameters};
 pub use self::visit::{Destination, HeaderChanges, serve};
+pub use self::upstream::probes::{PROBE_AGENT, ProbeError};
 
 /// The memory for large chunks from the disk that are not sent yet, in bytes. A guess: 200
 /// downloads at full speed.
@@ -169,6 +171,11 @@ impl Worker {
             service,
             connections: LazyCell::new(Connections::new),
         }
+    }
+
+    /// Returns the settings of a TLS client that trusts the authorities of this machine.
+    pub fn trusted_tls(&self) -> Arc<rustls::ClientConfig> {
+        tls::client_of(Arc::clone(&self.connections.authorities))
     }
 
     fn id(&self) -> NodeId {

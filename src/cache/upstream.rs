@@ -6,7 +6,7 @@
 //! 2. A read also moves on if its server goes down or closes the connection. A write that was sent
 //!    is never repeated.
 
-mod probes;
+pub(crate) mod probes;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -248,26 +248,8 @@ impl Request {
 
     /// Chooses the names that the origin gets in `Host` and in TLS when a visitor asks for `url`.
     fn names(&self, url: &PublicUrl) -> Names {
-        let config = &self.origin.config;
-        // A mirror, and the target of a proxy rule, get the name in their own URL instead of the
-        // visitor's. `None` stands for that name.
-        let uses_own_name = config.is_mirror || self.terms.target.is_some();
-        let host = match &config.host {
-            Some(host) => Some(host.clone()),
-            None if uses_own_name => None,
-            None => Some(url.host()),
-        };
-        let host_without_port = host.as_ref().and_then(|host| host.split(':').next());
-        let tls = config
-            .sni
-            .as_deref()
-            .or(host_without_port)
-            .map(str::to_owned);
-        Names {
-            public: url.name.clone(),
-            host,
-            tls,
-        }
+        let is_for_proxy_rule = self.terms.target.is_some();
+        Names::new(&self.origin.config, url, is_for_proxy_rule)
     }
 
     /// Runs `asking` when it gets its turn in `lane`. The origin's timeout includes the wait for

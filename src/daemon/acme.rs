@@ -290,6 +290,7 @@ impl Renewer {
         self.certificates.change(&self.name, |slot| {
             slot.paused_until = Some(Instant::now() + pause);
             slot.is_overdue = true;
+            slot.last_error = Some(error.to_string());
         });
     }
 
@@ -359,6 +360,7 @@ impl Renewer {
     /// overdue.
     fn record_unprovable(&self) {
         let was_overdue = self.certificates.change(&self.name, |slot| {
+            slot.last_error = Some("the name servers cannot prove this wildcard".to_owned());
             std::mem::replace(&mut slot.is_overdue, true)
         });
         if was_overdue == Some(false) {
@@ -381,9 +383,17 @@ impl Renewer {
         }
 
         let folder = self.certificates.folder.clone();
-        spawn_blocking(move || count_recently_issued(&folder) >= MAX_FOR_PREVIEWS)
-            .await
-            .unwrap_or(true)
+        let counting = spawn_blocking(move || count_recently_issued(&folder) >= MAX_FOR_PREVIEWS);
+        let is_over_limit = counting.await.unwrap_or(true);
+        if is_over_limit {
+            let why = format!(
+                "previews get none after {MAX_FOR_PREVIEWS} certificates in a week, unless the \
+                 name servers can prove their wildcard"
+            );
+            self.certificates
+                .change(&self.name, |slot| slot.last_error = Some(why));
+        }
+        is_over_limit
     }
 
     /// Returns the question about this name for other nodes, with the digest of a pending
@@ -417,6 +427,7 @@ impl Renewer {
         self.certificates.change(&self.name, |slot| {
             slot.issued = Some(Arc::new(issued));
             slot.is_overdue = false;
+            slot.last_error = None;
         });
 
         if let Err(error) =

@@ -12,6 +12,7 @@ use gossip_cdn_runtime::peers::own_key;
 use gossip_cdn_runtime::relays::{self, Relay};
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::serve::{ChooseTls, Tunnels, http2};
+use gossip_cdn_sites::checks::{CertificateSource, CertificateState, sample_host};
 use gossip_cdn_store::Store;
 use rustls::ServerConfig;
 use rustls::server::{CertificateType, ClientHello};
@@ -45,6 +46,29 @@ impl ClientCertificates {
         match &self.provided {
             Some(certificate) => Some(certificate.expiry()),
             None => self.acme.as_ref()?.expiry(),
+        }
+    }
+}
+
+impl CertificateSource for ClientCertificates {
+    fn state(&self, name: &str) -> CertificateState {
+        if let Some(certificate) = &self.provided {
+            return CertificateState::Provided {
+                covers_name: certificate.covers(&sample_host(name)),
+                from: certificate.start(),
+                until: certificate.expiry(),
+            };
+        }
+        match &self.acme {
+            Some(certificates) => certificates.state(name),
+            None => CertificateState::Disabled,
+        }
+    }
+
+    fn ordered_names(&self) -> Vec<String> {
+        match &self.acme {
+            Some(certificates) => Vec::from_iter(certificates.names()),
+            None => Vec::new(),
         }
     }
 }

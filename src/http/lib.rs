@@ -225,6 +225,7 @@ fn mount_blobs(routes: &mut Routes<'_>) {
 fn mount_sites(routes: &mut Routes<'_>) {
     routes.add(origins::purge);
     routes.add(sites::sites);
+    routes.add(sites::check_names);
     routes.add(sites::show_site);
     routes.add(sites::put_site);
     routes.add(sites::change_site);

@@ -296,7 +296,8 @@ pub fn trusting(pem: &str) -> Option<Arc<ClientConfig>> {
     (!authorities.is_empty()).then(|| client_of(authorities))
 }
 
-fn client_of(authorities: RootCertStore) -> Arc<ClientConfig> {
+/// Returns the TLS configuration that trusts only `authorities`.
+pub fn client_of(authorities: impl Into<Arc<RootCertStore>>) -> Arc<ClientConfig> {
     let mut config = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default TLS versions")

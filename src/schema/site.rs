@@ -11,6 +11,7 @@
 //! Only a head is ever overwritten, and only by compare-and-swap.
 
 pub mod admin;
+pub mod checks;
 pub mod dns;
 pub mod forwarding;
 pub mod headers;

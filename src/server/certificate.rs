@@ -13,8 +13,10 @@ use gossip_cdn_model::WallTime;
 use gossip_cdn_platform::tls::{HTTP, provider};
 use parking_lot::{Mutex, MutexGuard};
 use rustls::ServerConfig;
+use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::ParsedCertificate;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use yasna::tags::TAG_UTCTIME;
 use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader};
@@ -38,6 +40,9 @@ struct Current {
 #[derive(Debug)]
 struct Loaded {
     config: Arc<ServerConfig>,
+    /// The certificate itself, without those of its authorities.
+    leaf: CertificateDer<'static>,
+    start: WallTime,
     expiry: WallTime,
 }
 
@@ -62,6 +67,20 @@ impl Certificate {
     /// Returns the expiry of the certificate that a client would get now.
     pub fn expiry(&self) -> WallTime {
         self.current().loaded.expiry
+    }
+
+    /// Returns when the certificate that a client would get now becomes valid.
+    pub fn start(&self) -> WallTime {
+        self.current().loaded.start
+    }
+
+    /// Returns whether the certificate that a client would get now is for the host name `host`.
+    pub fn covers(&self, host: &str) -> bool {
+        let leaf = self.current().loaded.leaf.clone();
+        let Ok(certificate) = ParsedCertificate::try_from(&leaf) else {
+            return false;
+        };
+        ServerName::try_from(host).is_ok_and(|name| verify_server_name(&certificate, &name).is_ok())
     }
 
     /// Locks the current certificate, and reloads it first if one of its files has changed.
@@ -98,8 +117,13 @@ fn load(chain: &Path, key: &Path) -> io::Result<Loaded> {
     let certified = CertifiedKey::from_der(certificates, private_key, &provider())
         .map_err(|error| invalid_file(chain, error))?;
 
-    let (_, expiry) = validity(&certified).map_err(|error| invalid_file(chain, error))?;
+    let (start, expiry) = validity(&certified).map_err(|error| invalid_file(chain, error))?;
+    let leaf = certified
+        .end_entity_cert()
+        .map_err(|error| invalid_file(chain, error))?;
     Ok(Loaded {
+        leaf: leaf.clone().into_owned(),
+        start,
         config: server_config(certified, HTTP),
         expiry,
     })

@@ -21,9 +21,11 @@
 //! | [`admission`] | whether a node stores a site |
 //! | `rollout` | waiting until all nodes serve a change |
 //! | `explain` | what a request would get, and why |
+//! | [`checks`] | whether the names, certificates and origins of a site work |
 
 pub mod admission;
 mod asked;
+pub mod checks;
 mod explain;
 mod file;
 mod guards;

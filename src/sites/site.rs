@@ -79,7 +79,7 @@ fn has_forwarded_for(headers: &BTreeMap<String, String>) -> bool {
 
 /// Returns the host of `url` in lowercase, without the brackets of an IPv6 address. The result is
 /// empty if the URL is invalid.
-fn host_in(url: &str) -> String {
+pub(crate) fn host_in(url: &str) -> String {
     let url: Uri = url.parse().unwrap_or_default();
     let host = url.host().unwrap_or_default();
     host.trim_matches(['[', ']']).to_ascii_lowercase()

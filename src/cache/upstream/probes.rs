@@ -4,11 +4,15 @@
 //!    closed a connection without a response. So no status and no slow URL marks it down, whatever
 //!    visitors ask for.
 //! 2. While a server is down, a probe follows every [`PAUSE`].
+//! 3. An operator can ask for a probe. Its result does not change the health of the server.
 
 use std::convert::Infallible;
+use std::error::Error;
+use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use actix_web::http::StatusCode;
 use actix_web::web::Data;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,7 +26,74 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// The time between two probes of a server that is down.
 const PAUSE: Duration = Duration::from_secs(2);
 /// The `User-Agent` of a probe.
-const AGENT: &str = "gossip-cdn-probe";
+pub const PROBE_AGENT: &str = "gossip-cdn-probe";
+
+/// Why a probe has got no response. The texts are the innermost causes.
+#[derive(Debug)]
+pub enum ProbeError {
+    /// Nothing listens at the server's port.
+    Refused,
+    /// No connection could be opened, for another reason.
+    Unreachable(String),
+    /// The TLS handshake has failed.
+    Tls(String),
+    /// The server has closed the connection, or has sent something other than HTTP.
+    NoResponse(String),
+    /// The server has stayed silent.
+    Timeout,
+}
+
+impl ProbeError {
+    fn of(error: &hyper_util::client::legacy::Error) -> Self {
+        let cause = innermost_cause(error);
+        let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+        if cause.is::<rustls::Error>() {
+            Self::Tls(cause.to_string())
+        } else if kind == Some(io::ErrorKind::ConnectionRefused) {
+            Self::Refused
+        } else if error.is_connect() {
+            Self::Unreachable(cause.to_string())
+        } else {
+            Self::NoResponse(cause.to_string())
+        }
+    }
+}
+
+/// Follows an error to its first cause.
+fn innermost_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    loop {
+        // `source` of an I/O error skips the error that it wraps.
+        if let Some(wrapped) = error.downcast_ref().and_then(io::Error::get_ref) {
+            error = wrapped;
+        } else if let Some(source) = error.source() {
+            error = source;
+        } else {
+            return error;
+        }
+    }
+}
+
+impl Worker {
+    /// Probes the origin's server at `index` once, under the site's first domain, or as the target
+    /// of a proxy rule. Returns the status of its response.
+    pub async fn probe(
+        &self,
+        origin: &Arc<Origin>,
+        index: usize,
+        is_for_proxy_rule: bool,
+    ) -> Result<StatusCode, ProbeError> {
+        let url = PublicUrl {
+            is_https: false,
+            name: origin.config.domain.clone(),
+            port: None,
+            path: "/".to_owned(),
+        };
+        // A site that has no domain yet has no name to send either.
+        let uses_own_name = is_for_proxy_rule || url.name.is_empty();
+        let names = Names::new(&origin.config, &url, uses_own_name);
+        send_probe(self, origin, &origin.servers[index], &names).await
+    }
+}
 
 impl Request {
     /// Starts probes whenever the origin's server at `index` has been silent for too long. Run it
@@ -60,7 +131,7 @@ async fn probe_until_up(worker: Data<Worker>, origin: Weak<Origin>, index: usize
     while let Some(origin) = origin.upgrade() {
         let server = &origin.servers[index];
         let began = Instant::now();
-        if answers_probe(&worker, &origin, server, &names).await {
+        if send_probe(&worker, &origin, server, &names).await.is_ok() {
             server.on_response();
         }
         // A response to a visitor counts too, because only the probed page may be slow.
@@ -80,22 +151,25 @@ async fn probe_until_up(worker: Data<Worker>, origin: Weak<Origin>, index: usize
     }
 }
 
-/// Sends `HEAD /` over a new connection, and returns whether any response arrives in time.
-async fn answers_probe(
+/// Sends `HEAD /` over a new connection, and returns the status if a response arrives in time.
+async fn send_probe(
     worker: &Worker,
     origin: &Arc<Origin>,
     server: &Server,
     names: &Names,
-) -> bool {
+) -> Result<StatusCode, ProbeError> {
     let request = names
         .request("HEAD", &format!("{}/", server.url))
-        .header(http1::header::USER_AGENT, AGENT)
-        .body(Outgoing::default());
-    let Ok(request) = request else {
-        return false;
-    };
+        .header(http1::header::USER_AGENT, PROBE_AGENT)
+        .body(Outgoing::default())
+        .map_err(|error| ProbeError::Unreachable(error.to_string()))?;
     let client = worker
         .connections
         .client(origin, names, ConnectionReuse::Never);
-    matches!(timeout(SILENCE, client.request(request)).await, Ok(Ok(_)))
+    match timeout(SILENCE, client.request(request)).await {
+        Ok(Ok(response)) => StatusCode::from_u16(response.status().as_u16())
+            .map_err(|error| ProbeError::NoResponse(error.to_string())),
+        Ok(Err(error)) => Err(ProbeError::of(&error)),
+        Err(_) => Err(ProbeError::Timeout),
+    }
 }

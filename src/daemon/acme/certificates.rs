@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::encryption::FolderKeys;
+use gossip_cdn_sites::checks::CertificateState;
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::server::ClientHello;
@@ -38,6 +39,8 @@ pub(super) struct Slot {
     pub(super) paused_until: Option<Instant>,
     /// Whether a certificate is due, and could not be obtained.
     pub(super) is_overdue: bool,
+    /// Why no new certificate could be obtained, until one is installed.
+    pub(super) last_error: Option<String>,
 }
 
 /// What a node asks another one about a name.
@@ -145,7 +148,7 @@ impl Certificates {
             .is_some_and(Slot::is_dependable)
     }
 
-    pub(super) fn names(&self) -> BTreeSet<String> {
+    pub(crate) fn names(&self) -> BTreeSet<String> {
         self.slots.read().keys().cloned().collect()
     }
 
@@ -197,6 +200,16 @@ impl Certificates {
     /// Returns whether `name` or its wildcard has a certificate that is valid at `now`.
     pub(crate) fn is_valid(&self, name: &str, now: WallTime) -> bool {
         self.has_valid(name, now) || self.has_valid(&wildcard_of(name), now)
+    }
+
+    /// Describes the certificate that a client gets under `name`.
+    pub(crate) fn state(&self, name: &str) -> CertificateState {
+        let slots = self.slots.read();
+        let slot = slot_for_client(&slots, name);
+        CertificateState::Ordered {
+            until: slot.and_then(|slot| Some(slot.issued.as_ref()?.until)),
+            error: slot.and_then(|slot| slot.last_error.clone()),
+        }
     }
 
     fn has_valid(&self, name: &str, now: WallTime) -> bool {

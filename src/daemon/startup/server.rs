@@ -21,6 +21,7 @@ use gossip_cdn_server::transport::TrustedProxies;
 use gossip_cdn_server::{problem, request, serve};
 use gossip_cdn_service::Service;
 use gossip_cdn_sites::Sites;
+use gossip_cdn_sites::checks::Checker;
 
 use super::backend::Backend;
 use super::edge::Edge;
@@ -104,6 +105,7 @@ pub(super) fn start(
 struct Shared {
     edge: Edge,
     sites: Arc<Sites>,
+    checker: Data<Checker>,
     ready: Ready,
     guards: Data<Guards>,
     https: Data<Https>,
@@ -159,6 +161,7 @@ impl Shared {
         Ok(Self {
             edge: edge.clone(),
             sites,
+            checker: Data::new(Checker::new(Box::new(edge.certificates.clone()))),
             ready,
             guards: Data::new(guards),
             https: Data::new(https),
@@ -179,6 +182,7 @@ impl Shared {
             .app_data(self.edge.traffic.tap(Data::clone(&service)))
             .app_data(service)
             .app_data(Data::from(Arc::clone(&self.sites)))
+            .app_data(Data::clone(&self.checker))
             .app_data(Data::new(self.ready.clone()))
             .app_data(Data::clone(&self.guards))
             .app_data(Data::clone(&self.https))

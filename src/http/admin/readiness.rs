@@ -11,6 +11,7 @@ use gossip_cdn_server::endpoints::{self, Ready};
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
+use crate::NO_STORE;
 use crate::errors::HttpError;
 use crate::syntax::flags::is_set;
 
@@ -21,6 +22,8 @@ pub(crate) struct ReadinessQuery {
     /// Also checks that the node can take writes: a majority of the voting nodes answers, a disk
     /// has room, and connections to other members can be opened.
     strong: Option<String>,
+    /// Checks nothing, and returns the node's id, which shows where a host name leads.
+    id: Option<String>,
 }
 
 /// Readiness check: reports whether this node should get requests.
@@ -52,6 +55,13 @@ pub(crate) async fn readyz(
     ready: Data<Ready>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
+    if query.id.as_deref().is_some_and(is_set) {
+        return Ok(HttpResponse::Ok()
+            .insert_header(NO_STORE)
+            .content_type("text/plain")
+            .body(format!("{}\n", service.id())));
+    }
+
     let is_strong = query.strong.as_deref().is_some_and(is_set);
     let obstacle = if is_strong {
         service.obstacle_to_strong_buckets(&ready).await?

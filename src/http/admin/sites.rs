@@ -1,4 +1,4 @@
-//! The routes that list, change and explain sites.
+//! The routes that list, change, check and explain sites.
 //!
 //! Only an admin of the whole network changes a site, because its origins are servers that the
 //! nodes will call.
@@ -6,6 +6,7 @@
 use actix_web::web::{Data, Payload, Query};
 use actix_web::{HttpRequest, HttpResponse, delete, get, patch, post, put};
 use gossip_cdn_cache::Worker;
+use gossip_cdn_dns::Dns;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::bucket::site::{OriginSettings, SiteSettings, StoredSite};
 use gossip_cdn_protocol::model::grant::policy::Action;
@@ -13,13 +14,16 @@ use gossip_cdn_schema::headers::essence;
 use gossip_cdn_schema::site::admin::{
     ExplainRequest, ExplainResponse, RolloutResponse, SiteResponse, SitesResponse,
 };
-use gossip_cdn_schema::site::{Series, split_url};
+use gossip_cdn_schema::site::checks::NamesResponse;
+use gossip_cdn_schema::site::{Series, is_preview_name, split_url};
 use gossip_cdn_server::body::Body;
+use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_service::admin::consequences::Naming;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_sites::admission::{admit, check_logins, needs_lock, wrong_site};
+use gossip_cdn_sites::checks::{Checker, Checkup};
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
 
@@ -83,6 +87,17 @@ pub(crate) struct RollbackQuery {
     to: u64,
 }
 
+/// Which names to check.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NamesQuery {
+    /// Only those of this site.
+    site: Option<String>,
+    /// Only those of this preview of that site.
+    preview: Option<String>,
+}
+
 /// Lists the host names of all sites.
 #[utoipa::path(
     tag = "sites",
@@ -118,6 +133,71 @@ pub(crate) async fn sites(_may: MayReadNode, service: Data<Service>) -> HttpResp
         listed.push(site);
     }
     uncached_json(SitesResponse { sites: listed })
+}
+
+/// Checks whether the host names of the sites lead to the nodes and have certificates, and whether
+/// their origins answer, as this node sees them. It may take twelve seconds.
+#[utoipa::path(
+    tag = "sites",
+    params(NamesQuery),
+    responses(
+        (status = 200, description = "The results, with remedies", body = NamesResponse),
+        (
+            status = 400,
+            description = "The preview has no site, or its name is not valid",
+            content_type = "application/problem+json",
+        ),
+        (
+            status = 404,
+            description = "There is no such site",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
+#[get("/-/names")]
+pub(crate) async fn check_names(
+    _may: MayAdmin,
+    query: Query<NamesQuery>,
+    service: Data<Service>,
+    (checker, all_sites, worker): (Data<Checker>, Data<Sites>, Data<Worker>),
+    (dns, ready): (Data<Dns>, Data<Ready>),
+) -> Result<HttpResponse, HttpError> {
+    let NamesQuery { site, preview } = query.into_inner();
+    if let Some(preview) = &preview
+        && (site.is_none() || !is_preview_name(preview))
+    {
+        let detail = "A preview needs a site, and a name of letters, digits and hyphens.";
+        return Err(Error::Invalid("bad-query", detail.to_owned()).into());
+    }
+    if let Some(name) = &site
+        && service.sites.named(name).is_none()
+    {
+        // The store may have got the site only a moment ago.
+        service.refresh_sites().map_err(Error::from)?;
+    }
+    let record = match &site {
+        Some(name) => Some(service.sites.named(name).ok_or_else(|| no_site(name))?),
+        None => None,
+    };
+
+    if checker.has_nothing_to_check(&all_sites) {
+        // Spare the other nodes their probes.
+        return Ok(uncached_json(NamesResponse::default()));
+    }
+
+    let network = dns.describe(&service, &ready).await?;
+    let checkup = Checkup {
+        checker: &checker,
+        sites: &all_sites,
+        service: &service,
+        worker: &worker,
+        network: &network,
+    };
+    let response = match record {
+        Some(record) => Box::pin(checkup.of_site(record, preview.as_deref())).await,
+        None => Box::pin(checkup.of_all()).await,
+    };
+    Ok(uncached_json(response))
 }
 
 /// Returns a site as a TOML file, or as JSON if the Accept header asks for that. Passwords appear

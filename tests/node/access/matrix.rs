@@ -213,6 +213,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
         "/-/webhooks/hook/dropped",
         AdminsAnd(""),
     ),
+    ("GET /-/names", "", AdminsAnd("")),
     ("GET /-/hosts", "", AdminsAnd("")),
     ("PATCH /-/hosts", "", AdminsAnd("")),
     ("GET /-/dns", "", AdminsAnd("read")),

@@ -50,6 +50,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("put", "/-/webhooks/{name}"),
     ("delete", "/-/webhooks/{name}"),
     ("delete", "/-/webhooks/{name}/dropped"),
+    ("get", "/-/names"),
     ("get", "/-/hosts"),
     ("patch", "/-/hosts"),
     ("get", "/-/dns"),
