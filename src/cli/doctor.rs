@@ -15,6 +15,7 @@ mod members;
 mod origins;
 mod reachability;
 mod readiness;
+mod sites;
 mod storage;
 mod uploads;
 mod versions;
@@ -41,6 +42,7 @@ use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::health;
 use super::screen::{Screen, table};
+use super::site::checks::rows_of;
 use super::{Connection, Outcome};
 
 /// The difference between two clocks that causes a warning. Clocks decide which of two concurrent
@@ -224,8 +226,7 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
 
     findings.extend(webhooks::check(client).await);
     findings.extend(check_imports(client).await);
-    findings.extend(origins::check(&status.cache));
-    findings.extend(dns::check(client).await);
+    findings.extend(sites::check(client, &status).await);
     findings.extend(check_hosts(client).await);
     findings.extend(check_access_logs(client).await);
     for (address, registered) in &status.bootstraps {
@@ -234,7 +235,6 @@ async fn inspect(client: &Client, stored: Storage) -> Vec<Finding> {
     findings.extend(check_exposure(&status));
     findings.extend(check_root_key(&status));
     findings.extend(check_plain_keys(&status));
-    findings.extend(check_certificate(&status));
     findings.extend(check_jobs(&status));
     findings.push(check_backup(&status));
     findings
@@ -319,20 +319,12 @@ fn as_json(finding: &Finding) -> Value {
 fn as_text(findings: &[Finding]) -> String {
     let mut rows = Vec::new();
     for finding in findings {
-        rows.push(vec![
-            finding.verdict.name().into(),
-            finding.check.into(),
-            finding.detail.clone(),
-        ]);
-        let remedy = finding.remedy.as_deref().unwrap_or_default();
-        for (index, line) in remedy.lines().enumerate() {
-            let marker = if index == 0 { "->" } else { "  " };
-            rows.push(vec![
-                String::new(),
-                String::new(),
-                format!("{marker} {line}"),
-            ]);
-        }
+        rows.extend(rows_of(
+            finding.verdict.name(),
+            finding.check,
+            &finding.detail,
+            finding.remedy.as_deref(),
+        ));
     }
     table(&rows)
 }
@@ -382,17 +374,6 @@ fn check_root_key(status: &StatusResponse) -> Option<Finding> {
     let remedy = "restart the node with another secret in GOSSIP_CDN_ROOT_SECRET or \
                   MINIO_ROOT_PASSWORD";
     Some(Finding::warning("access", detail, remedy))
-}
-
-/// Warns if clients cannot use HTTPS under one of the node's names.
-fn check_certificate(status: &StatusResponse) -> Option<Finding> {
-    if !status.lacks_certificate {
-        return None;
-    }
-    let detail = "a certificate is missing or has expired, so HTTPS fails under its name";
-    let remedy = "wait a minute if the name is new; otherwise the node's log says why. If you use \
-                  --tls-cert, renew that file";
-    Some(Finding::warning("https", detail, remedy))
 }
 
 /// Warns if backups have stopped. A network that never had one may need none, such as a cache.

@@ -13,6 +13,7 @@ use super::client::collect;
 use super::credentials::environment::variable;
 use super::error::{CommandError, Tally};
 use super::screen::{Screen, printable};
+use super::site::checks;
 use super::{Connection, Outcome};
 use crate::credentials::Confirming;
 
@@ -79,6 +80,9 @@ pub(crate) async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
     } else {
         let verb = if dry_run { "would make" } else { "made" };
         screen.note(&format!("{verb} {}", counted(changes.len(), "change")));
+    }
+    if !dry_run && !changes.is_empty() && !setup.sites.is_empty() {
+        checks::report_all(screen, &client).await;
     }
     Ok(Tally::default())
 }

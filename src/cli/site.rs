@@ -1,6 +1,7 @@
 //! The `site` command: creates, shows, changes, explains and removes sites (proposal 0059).
 
 pub(crate) mod access_logs;
+pub(crate) mod checks;
 pub(crate) mod dns;
 pub(crate) mod hosts;
 pub(crate) mod purge;
@@ -19,6 +20,7 @@ use gossip_cdn_schema::site::admin::{
 };
 use serde_json::json;
 
+use self::checks::Detail;
 use crate::bucket::{links, make, name};
 use crate::client::{Client, collect, with_query};
 use crate::credentials::Confirming;
@@ -39,7 +41,8 @@ pub enum SiteCommand {
     /// List the host names of all sites
     #[command(after_help = "Example: gossip-cdn site ls")]
     Ls(Connection),
-    /// Print a site as a file that `apply` takes
+    /// Print a site as a file that `apply` takes, and on standard error whether its names,
+    /// certificates and origins work
     #[command(after_help = "Example: gossip-cdn site show blog > blog.toml")]
     Show(ShowArgs),
     /// Create or replace a site from a TOML file with its domains, origins and rules; a wrong file
@@ -281,6 +284,7 @@ async fn allow_proxy(screen: &Screen, arguments: AllowProxyArgs) -> Outcome {
         "the proxy rules in the {series} of {site} may now lead to everything at or below {}",
         urls.join(", ")
     ));
+    checks::report(screen, &client, &site, None, Detail::Problems).await;
     Ok(report_rollout(screen, &rollout))
 }
 
@@ -294,7 +298,8 @@ async fn remove(screen: &Screen, RmArgs { site, connection }: RmArgs) -> Outcome
     Ok(report_rollout(screen, &rollout))
 }
 
-/// Prints the links of a site that was just created or replaced, and which nodes serve it.
+/// Prints the links of a site that was just created or replaced, which nodes serve it, and whether
+/// its names and origins work.
 async fn report_stored(
     screen: &Screen,
     client: &Client,
@@ -308,8 +313,9 @@ async fn report_stored(
     // The bucket exists, so this only fetches its description.
     let bucket = make(client, site, None).await?;
     let urls = links(client, &bucket, None);
+    let checks = checks::report(screen, client, site, None, Detail::Everything).await;
     screen.show(
-        &json!({ "urls": urls, "rollout": rollout }),
+        &json!({ "urls": urls, "rollout": rollout, "checks": checks }),
         &urls.join("\n"),
     )?;
     Ok(report_rollout(screen, rollout))
@@ -366,7 +372,8 @@ async fn list(screen: &Screen, connection: Connection) -> Outcome {
     Ok(Tally::default())
 }
 
-/// Runs `site show`: prints the settings of a site as TOML, or with `--json`, as JSON.
+/// Runs `site show`: prints the settings of a site as TOML, or with `--json`, as JSON. The
+/// checks go to standard error, so that the output remains a site file.
 async fn show(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outcome {
     let client = connection.admin().await?;
     let media_type = if screen.is_json {
@@ -385,6 +392,7 @@ async fn show(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outco
     for line in String::from_utf8_lossy(&body).lines() {
         screen.raw(&(printable(line) + "\n"))?;
     }
+    checks::report(screen, &client, &site, None, Detail::Everything).await;
     Ok(Tally::default())
 }
 

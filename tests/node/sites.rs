@@ -3,6 +3,7 @@
 mod access;
 mod api_hosts;
 mod buckets;
+mod checks;
 mod commands;
 mod compression;
 mod dns;

@@ -33,6 +33,7 @@ use crate::files::deletion::{Consent, Deletion};
 use crate::files::key_ref::KeyRef;
 use crate::health::unreadable_files;
 use crate::screen::{Screen, printable};
+use crate::site::checks::{self, Detail};
 
 /// The files that the bucket already has, by their relative paths in the folder.
 type StoredFiles = BTreeMap<String, ObjectResponse>;
@@ -103,6 +104,9 @@ impl FolderUpload<'_> {
             "deleted": deleted,
         });
         screen.show(&json, &url)?;
+        if !bucket.site_names.is_empty() {
+            checks::report(screen, client, &bucket.name, None, Detail::Problems).await;
+        }
         self.warn_if_link_is_private(&bucket, &link_key, &paths)
             .await?;
         Ok(Tally::default())

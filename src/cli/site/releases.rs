@@ -14,6 +14,7 @@ use gossip_cdn_schema::site::{Release, Series, is_preview_name};
 use gossip_cdn_schema::time::rfc3339;
 use serde_json::json;
 
+use super::checks::{self, Detail};
 use super::{ShowArgs, path_of, report_rollout};
 use crate::bucket::{links, make, name};
 use crate::client::{Client, with_query};
@@ -199,10 +200,19 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     warn_of_foreign_hosts(screen, &build, &bucket);
     let urls = links(&client, &bucket, preview);
     warn_of_unusable_links(screen, &urls, is_preview);
-    screen.show(
-        &json!({ "urls": urls, "release": published.release, "rollout": rollout }),
-        &urls.join("\n"),
-    )?;
+    let detail = if update.added_domains.is_empty() {
+        Detail::Problems
+    } else {
+        Detail::Everything
+    };
+    let checks = checks::report(screen, &client, site, preview, detail).await;
+    let json = json!({
+        "urls": urls,
+        "release": published.release,
+        "rollout": rollout,
+        "checks": checks,
+    });
+    screen.show(&json, &urls.join("\n"))?;
     Ok(report_rollout(screen, &rollout))
 }
 

@@ -195,15 +195,16 @@ fn expiry(node: &Server) -> u64 {
         .unwrap()
 }
 
-fn doctor_misses_a_certificate(node: &Server) -> bool {
+/// What `doctor` says after it has named the node's certificate as missing, if it does.
+fn doctor_misses_a_certificate(node: &Server) -> Option<String> {
     let report = node_command()
         .args(["doctor", "--node", &node.url])
         .output()
         .unwrap()
         .stdout;
-    String::from_utf8(report)
-        .unwrap()
-        .contains("a certificate is missing")
+    let report = String::from_utf8(report).unwrap();
+    let (_, rest) = report.split_once(&format!("{NAME} has no certificate yet"))?;
+    Some(rest.to_owned())
 }
 
 impl Drop for Authority {
@@ -233,7 +234,7 @@ fn a_node_gets_a_certificate_replaces_a_damaged_one_and_restarts_without_the_aut
                 .div_ceil(24 * 3600),
             90
         );
-        assert!(!doctor_misses_a_certificate(&node));
+        assert_eq!(doctor_misses_a_certificate(&node), None);
         authority.shown(&node).unwrap()
     };
     let first = certified();
@@ -281,7 +282,7 @@ fn a_node_that_gets_no_certificate_says_why_and_serves_plain_clients() {
             (None, 200)
         );
         assert_eq!(expiry(&node), 0);
-        assert!(doctor_misses_a_certificate(&node));
+        assert!(doctor_misses_a_certificate(&node).unwrap().contains(remedy));
         authority.stop();
     }
 }

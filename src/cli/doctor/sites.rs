@@ -1,0 +1,79 @@
+//! The checks of what visitors need: name servers, host names, certificates and origins. The node
+//! makes the queries and the calls.
+
+use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::site::checks::{CheckState, NamesResponse};
+use gossip_cdn_schema::status::StatusResponse;
+
+use super::{Finding, Verdict, dns, origins};
+use crate::client::Client;
+use crate::error::CommandError;
+use crate::site::checks;
+
+/// Runs all these checks. Only a key with the admin right gets those of single names and origins.
+pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Finding> {
+    let name_servers = dns::check(client).await;
+    let names = match checks::ask(client, None, None).await {
+        Ok(response) => findings_in(&response, &name_servers),
+        Err(CommandError::Denied(_)) => Vec::new(),
+        Err(error) => vec![Finding::unknown("sites", error.to_string())],
+    };
+    let has_finding = |check: &str| names.iter().any(|finding| finding.check == check);
+
+    let mut findings = Vec::new();
+    // Visitors may not have met a dead origin yet, and it must not be called fine then.
+    if let Some(finding) = origins::check(&status.cache)
+        && !(finding.verdict == Verdict::Fine && has_finding("origins"))
+    {
+        findings.push(finding);
+    }
+    if status.lacks_certificate && !has_finding("https") {
+        findings.push(Finding::warning(
+            "https",
+            "a certificate is missing or has expired, so HTTPS fails under its name",
+            "if you use --tls-cert, renew that file. Otherwise run `gossip-cdn doctor` with an \
+             admin's key, which gets the name and the cause",
+        ));
+    }
+    findings.extend(name_servers);
+    findings.extend(names);
+    findings
+}
+
+/// Returns a finding for each problem, or a single one if all is well. Leaves out a name whose
+/// records one of the `earlier` findings already asks for.
+fn findings_in(response: &NamesResponse, earlier: &[Finding]) -> Vec<Finding> {
+    let is_advised = |record: &String| {
+        let mut remedies = earlier.iter().filter_map(|it| it.remedy.as_deref());
+        remedies.any(|remedy| remedy.lines().any(|line| line == record))
+    };
+
+    let mut findings = Vec::new();
+    let mut has_problem = false;
+    for line in checks::lines(response) {
+        let verdict = match line.result.state {
+            CheckState::Fine | CheckState::Off => continue,
+            CheckState::Unknown => Verdict::Unknown,
+            CheckState::Pending | CheckState::Warning => Verdict::Warning,
+        };
+        has_problem = true;
+        if !line.result.records.iter().any(is_advised) {
+            findings.push(Finding {
+                check: line.check,
+                verdict,
+                remedy: line.remedy(),
+                detail: line.sentence,
+            });
+        }
+    }
+
+    if !has_problem && !response.names.is_empty() {
+        let detail = format!(
+            "no problem with {} and {}",
+            counted(response.names.len(), "host name"),
+            counted(response.origins.len(), "origin server")
+        );
+        findings.push(Finding::fine("sites", detail));
+    }
+    findings
+}
