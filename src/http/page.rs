@@ -42,7 +42,7 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "files/file.js" "files/folder.js" "files/home.js" "files/lists.js" "files/preview.js"
     "files/progress.js" "files/selection.js" "files/share.js" "files/spread.js"
     "files/thumbnail.js" "files/transfer.js" "files/undo.js" "files/uploads.js"
-    "files/versions.js" "format.js" "health.js" "icon.svg" "icons.js" "live.js"
+    "files/versions.js" "format.js" "health.js" "icon.svg" "icons.js" "live.js" "manage/checks.js"
     "manage/connect.js" "manage/keys.js" "manage/links.js" "manage/policies.js"
     "manage/provider.js" "manage/releases.js" "manage/restore.js" "manage/risk.js"
     "manage/settings.js" "manage/sites.js" "manage/space.js" "manage/texts.js"

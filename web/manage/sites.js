@@ -1,4 +1,4 @@
-// The list of the sites, and the page of one: its traffic, its origins, its releases, and a form to purge its cache.
+// The list of the sites, and the page of one: its checks, its traffic, its origins, its releases, and a form to purge its cache.
 
 import { ask, read } from '../api.js';
 import { action, commands, h, keepFocus, options, show, toast } from '../dom.js';
@@ -8,9 +8,10 @@ import { failed, notice, problem } from '../notices.js';
 import { may } from '../rights.js';
 import { general, titles } from '../texts.js';
 import { card, trafficPanel } from '../traffic/panel.js';
+import { readChecks, showChecks } from './checks.js';
 import { followReleases, visit } from './releases.js';
 import { newSite, siteButtons } from './settings.js';
-import { sites as texts } from './texts.js';
+import { checks as checkTexts, sites as texts } from './texts.js';
 
 /** The host names of each site, with those that redirect and those of previews last. */
 async function readSites() {
@@ -32,10 +33,17 @@ export function sitesView(place, name) {
   if (name) return siteView(place, name);
   const body = h('div', null, h('p', { className: 'soft' }, general.loading));
   place.append(h('div', { className: 'title' }, h('h1', null, titles.sites), may('admin') && action(texts.create, newSite, '')), body);
-  const entry = ([site, hosts]) => card(h('a', { href: `#/sites/${site}` }, site), h('p', null, namesOf(hosts)), h('p', { className: 'soft' }, sourceOf(hosts)),
-    h('div', { className: 'row buttons', 'data-id': site }, buttonsOf(site, hosts, load)));
+  function entry(site, hosts, checking) {
+    const names = h('div', null, h('p', null, namesOf(hosts)));
+    if (checking) showChecks(names, checking, site, true);
+    return card(h('a', { href: `#/sites/${site}` }, site), names, h('p', { className: 'soft' }, sourceOf(hosts)),
+      h('div', { className: 'row buttons', 'data-id': site }, buttonsOf(site, hosts, load)));
+  }
   const none = h('section', { className: 'card' }, notice(texts.none), commands(texts.first));
-  const draw = (sites) => show(body, sites.size ? h('div', { className: 'columns' }, [...sites].map(entry)) : none);
+  function draw(sites) {
+    const checking = sites.size > 0 && may('admin') && readChecks();
+    show(body, sites.size ? h('div', { className: 'columns' }, [...sites].map(([site, hosts]) => entry(site, hosts, checking))) : none);
+  }
   const load = () => readSites().then((sites) => keepFocus(body, () => draw(sites)), (error) => show(body, problem(error)));
   load();
   return () => {};
@@ -43,10 +51,10 @@ export function sitesView(place, name) {
 
 function siteView(place, name) {
   const [about, buttons] = [h('p', { className: 'lead' }), h('div', { className: 'row buttons', 'data-id': name })];
-  const [history, purge] = [h('div'), h('div')];
+  const [checks, history, purge] = [h('div'), h('div'), h('div')];
   const traffic = trafficPanel(name);
   let stopReleases = () => {};
-  place.append(h('div', { className: 'site' }, h('div', { className: 'title' }, h('h1', null, tame(name)), buttons), about, history, traffic.element, purge));
+  place.append(h('div', { className: 'site' }, h('div', { className: 'title' }, h('h1', null, tame(name)), buttons), about, checks, history, traffic.element, purge));
 
   async function draw() {
     const hosts = (await readSites()).get(name);
@@ -55,6 +63,7 @@ function siteView(place, name) {
     if (!hosts || !about.isConnected) { show(about, texts.unknown); return; }
     show(about, namesOf(hosts), h('br'), sourceOf(hosts));
     keepFocus(place, () => show(buttons, buttonsOf(name, hosts, load)));
+    show(checks, may('admin') && checksCard(name));
     const purgeable = hosts.filter((host) => host.origin && !host.name.startsWith('*') && may('write', host.name));
     show(purge, purgeable.length > 0 && card(texts.cache, purgeForm(purgeable.map((host) => host.name))));
     show(history);
@@ -64,6 +73,16 @@ function siteView(place, name) {
   const load = () => draw().catch((error) => show(history, problem(error, load)));
   load();
   return () => { traffic.stop(); stopReleases(); };
+}
+
+function checksCard(site) {
+  const results = h('div');
+  function check() {
+    show(results, h('p', { className: 'soft' }, checkTexts.running));
+    showChecks(results, readChecks(site), site, false);
+  }
+  check();
+  return card(checkTexts.title, results, h('div', { className: 'row' }, action(checkTexts.again, check, 'quiet small')));
 }
 
 /** The traffic of a bucket at the nodes' own names. */

@@ -27,6 +27,14 @@ export const sites = {
   purged: (confirmed, others) => `Purged at ${confirmed} of ${plural(confirmed + others.length, 'node', 'nodes')}.${others.length ? ` Not confirmed by ${others.join(', ')}.` : ''}`,
 };
 
+export const checks = {
+  title: 'Names and origins', again: 'Check again', running: 'Checking…', failed: (why) => `Not checked: ${why}`,
+  name: 'This name', server: 'This server', remedy: (text) => `${text[0].toUpperCase()}${text.slice(1)}.`,
+  dns: { fine: 'DNS works', unknown: 'DNS unconfirmed', warning: 'DNS problem' },
+  certificate: { fine: 'Certificate valid', off: 'No certificate', pending: 'Certificate pending', warning: 'Certificate problem' },
+  origin: { fine: 'Origin answers', unknown: 'Origin not checked', warning: 'Origin problem' },
+};
+
 export const keys = {
   lead: 'An access key works on all your nodes: in S3 clients, with curl, on the command line and on this page.',
   open: 'This node is open, so it needs no keys.', openHint: 'For a private server, start a node with a root key and a new data folder.',

@@ -102,6 +102,8 @@ fn the_overview_leads_to_the_page_of_a_site_and_neither_breaks_a_rule_of_access(
         for text in ["long?token", "The origin did not answer", "down at"] {
             browser.says(".site", text);
         }
+        browser.says(".site .checks", "refuses the connection");
+        browser.says(".site .checks", "Start that server");
         check(".site", "Purge");
         browser.js(
             "const range = document.querySelector('.traffic select'); range.value = '90d'; \
@@ -110,6 +112,30 @@ fn the_overview_leads_to_the_page_of_a_site_and_neither_breaks_a_rule_of_access(
         );
         browser.says(".site", "Requests per day");
     }
+}
+
+#[test]
+fn the_card_of_a_site_shows_a_dead_origin_and_its_page_checks_again() {
+    let node = Node::alone();
+    let site = |url: &str| {
+        format!(
+            "preset = 'mirror'\n{}",
+            site_in_front_of("a.localhost", url)
+        )
+    };
+    node.apply_site("shop", &site("http://127.0.0.1:9"));
+    let browser = Browser::at(&node.url("/#/sites"));
+    for text in ["DNS works", "No certificate", "refuses the connection"] {
+        browser.says(".card .checks", text);
+    }
+    assert_eq!(violations(&browser, &rules()), [""; 0]);
+
+    browser.go(&node.url("/#/sites/shop"));
+    browser.says(".site .checks", "Origin problem");
+    let origin = Node::alone();
+    node.apply_site("shop", &site(&origin.server.url));
+    browser.press("Check again");
+    browser.says(".site .checks", "Origin answers");
 }
 
 #[test]
