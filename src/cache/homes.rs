@@ -58,6 +58,8 @@ const STALE: &str = "stale";
 const NOT_SHARED: &str = "not-shared";
 /// The origin is silent.
 const TIMEOUT: &str = "timeout";
+/// The origin has no free slot at the home. Asking it from here would only add to its load.
+const OVERLOADED: &str = "overloaded";
 /// The origin has got the request, and has failed. Asking it again would only add to its load.
 const FAILED: &str = "failed";
 
@@ -187,7 +189,7 @@ impl Request {
         // The margin lets the home time out first, and say so.
         let mut request = peers
             .request(method, self.worker.id(), home, OwnerCall::Cache)
-            .timeout(config.timeout + INVALIDATION_TIMEOUT);
+            .timeout(self.origin.longest_wait() + INVALIDATION_TIMEOUT);
         *request.headers_mut() = headers.clone();
         let request = request.insert_header((BETWEEN_NODES, serde_json::to_vec(&call).ok()?));
         let answer = request.send().await.ok()?;
@@ -203,6 +205,7 @@ impl Request {
             }
             NOT_SHARED => Some(Err(CacheError::NotShared)),
             TIMEOUT => Some(Err(CacheError::Timeout)),
+            OVERLOADED => Some(Err(CacheError::Overloaded)),
             FAILED => Some(Err(CacheError::Closed)),
             _ => None,
         }
@@ -312,6 +315,7 @@ fn response_for_caller(answer: Result<Answer, CacheError>) -> Result<HttpRespons
         Ok((response, _)) => (response, ANSWERED),
         Err(CacheError::NotShared) => (no_content(), NOT_SHARED),
         Err(CacheError::Timeout | CacheError::Busy) => (no_content(), TIMEOUT),
+        Err(CacheError::Overloaded) => (no_content(), OVERLOADED),
         Err(CacheError::Closed | CacheError::ServerError) => (no_content(), FAILED),
         // The caller may have a better connection to the origin.
         Err(CacheError::Unreachable | CacheError::Truncated | CacheError::Changed) => {

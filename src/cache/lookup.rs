@@ -4,8 +4,8 @@
 //! Requests share a response only if it may be stored, is fresh, is not purged, and matches their
 //! headers. Otherwise they all go on at once.
 //!
-//! A stale entry that may cover an outage also covers a slow fetch, which then goes on without the
-//! request.
+//! A stale entry that may cover an outage also covers a slow fetch, and an origin that is at its
+//! limit. The fetch then goes on without the request.
 
 use std::future::pending;
 use std::rc::Rc;
@@ -57,6 +57,7 @@ impl From<CacheError> for AttemptError {
             | CacheError::Closed
             | CacheError::Timeout
             | CacheError::Busy
+            | CacheError::Overloaded
             | CacheError::ServerError
             | CacheError::Truncated => Self::Failed(failure),
         }
@@ -195,7 +196,7 @@ impl Request {
             biased;
             result = receiver => result.unwrap_or(Err(CacheError::Truncated)),
             stale = self.give_up_when_slow(&flight, stored) => {
-                return Ok(self.reply(stale, None, Status::IN_PLACE_OF_ERROR).await?);
+                return Ok(self.reply(stale?, None, Status::IN_PLACE_OF_ERROR).await?);
             }
         };
         match result? {
@@ -206,19 +207,32 @@ impl Request {
         }
     }
 
-    /// Completes when a fetch is slow, if the `stored` entry may answer in its place. Returns that
-    /// entry, and moves the fetch to the background. Without such an entry, it never completes.
+    /// Completes when a fetch is slow or the origin is at its limit, if the `stored` entry may
+    /// answer in its place. Returns that entry, and moves the fetch to the background.
+    ///
+    /// Without such an entry, it fails at the limit if the sender has a stale response of its own,
+    /// and otherwise never completes.
     async fn give_up_when_slow<'e>(
         &self,
         flight: &Flight,
         stored: Option<&'e Arc<Entry>>,
-    ) -> &'e Arc<Entry> {
+    ) -> Result<&'e Arc<Entry>, CacheError> {
+        let flights = &self.cache().flights;
         if let Some(stale) = stored {
-            flight.until_slow().await;
-            if self.may_replace_error(stale) && self.has_whole_body(stale) {
-                self.cache().flights.move_to_background(self.key, flight);
-                return stale;
+            tokio::select! {
+                biased;
+                () = flight.until_slow() => {}
+                () = self.until_limit_exceeded() => {}
             }
+            if self.may_replace_error(stale) && self.has_whole_body(stale) {
+                flights.move_to_background(self.key, flight);
+                return Ok(stale);
+            }
+        }
+        if self.sender_has_fallback() {
+            self.until_limit_exceeded().await;
+            flights.move_to_background(self.key, flight);
+            return Err(CacheError::Overloaded);
         }
         pending().await
     }
@@ -284,7 +298,7 @@ impl Request {
             biased;
             result = flight.wait() => result,
             stale = self.give_up_when_slow(flight, stored) => {
-                return Ok(self.reply(stale, None, Status::IN_PLACE_OF_ERROR).await?);
+                return Ok(self.reply(stale?, None, Status::IN_PLACE_OF_ERROR).await?);
             }
         };
         match result {

@@ -2,6 +2,7 @@
 
 mod health;
 mod lanes;
+mod limit;
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -16,6 +17,8 @@ use tokio::time::Instant;
 pub(crate) use self::health::Server;
 pub(crate) use self::lanes::Lane;
 use self::lanes::Lanes;
+use self::limit::Limit;
+pub(crate) use self::limit::{MAX_WAIT, Slot};
 use crate::id::Id;
 use crate::status::Outcome;
 
@@ -38,6 +41,8 @@ pub struct OriginConfig {
     pub urls: Vec<String>,
     /// How long a server may stay silent, before its response or within it.
     pub timeout: Duration,
+    /// The most requests of this node that may wait for its response headers at a time; at least 1.
+    pub max_requests: Option<u16>,
     /// The value of `Host`, in place of the public name.
     pub host: Option<String>,
     /// The name in TLS, in place of the one in `Host`.
@@ -94,6 +99,8 @@ pub struct Origin {
     /// One for each URL.
     pub(crate) servers: Vec<Server>,
     pub(crate) lanes: Lanes,
+    /// `None` without `max_requests`.
+    pub(crate) limit: Option<Limit>,
     /// How many more pages must turn out to be shared: see [`PAGES_TO_TRUST`].
     pages_until_shared: AtomicU8,
     /// When an error was last logged.
@@ -129,6 +136,7 @@ impl Origin {
             id: Id::of([settings.to_string()]),
             servers: config.urls.iter().cloned().map(Server::new).collect(),
             lanes: Lanes::new(),
+            limit: config.max_requests.map(|most| Limit::new(most.into())),
             pages_until_shared: AtomicU8::default(),
             last_logged: Mutex::default(),
             requests: Default::default(),
@@ -145,6 +153,14 @@ impl Origin {
         serde_json::to_writer(&mut text, &(url, terms))
             .expect("these types are JSON, and a vector takes any bytes");
         Id::of([&self.id.bytes()[..], &text])
+    }
+
+    /// Returns how long a request may take until its response begins or it fails.
+    pub(crate) fn longest_wait(&self) -> Duration {
+        match self.limit {
+            Some(_) => MAX_WAIT + self.config.timeout,
+            None => self.config.timeout,
+        }
     }
 
     /// Returns whether all servers of the origin are down.

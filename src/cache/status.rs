@@ -5,6 +5,8 @@ use actix_web::http::StatusCode;
 use gossip_cdn_schema::site::misses::MissReason;
 use gossip_cdn_server::problem::Problem;
 
+use crate::origins::MAX_WAIT;
+
 /// The result of a request in the metrics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
@@ -92,6 +94,8 @@ pub(crate) enum CacheError {
     Timeout,
     /// Too many requests wait for the origin.
     Busy,
+    /// The origin has as many requests as its `max_requests` allows, and none has ended in time.
+    Overloaded,
     /// The origin has answered with an error that a stale response should replace.
     ServerError,
     /// The body has ended early.
@@ -121,6 +125,11 @@ impl CacheError {
                 "origin-busy",
                 "Too many requests are waiting for the server behind this cache.",
             ),
+            Self::Overloaded => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "origin-overloaded",
+                "The server behind this cache has too many requests.",
+            ),
             Self::Changed => (
                 StatusCode::BAD_GATEWAY,
                 "origin-changed",
@@ -132,10 +141,14 @@ impl CacheError {
                 "The server behind this cache has failed.",
             ),
         };
-        Problem::new(status, kind, format!("{detail} Try again later.")).header(
+        let problem = Problem::new(status, kind, format!("{detail} Try again later.")).header(
             "Cache-Status",
             format_args!("gossip-cdn; fwd=miss; detail={kind}"),
-        )
+        );
+        if self == Self::Overloaded {
+            return problem.header("Retry-After", MAX_WAIT.as_secs());
+        }
+        problem
     }
 }
 

@@ -7,6 +7,7 @@
 //!    is never repeated.
 
 pub(crate) mod probes;
+mod slots;
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -28,7 +29,7 @@ use send_wrapper::SendWrapper;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::connections::{ConnectionReuse, Names, Outgoing};
-use crate::origins::{Lane, PublicUrl, Server};
+use crate::origins::{Lane, PublicUrl, Server, Slot};
 use crate::request::Request;
 use crate::rules::Head;
 use crate::rules::forwarding::{self, as_gateways_read};
@@ -99,6 +100,8 @@ struct OriginRequest<'a> {
     /// Whether a stale response can replace an error, so that it need not wait for a server that is
     /// down.
     has_fallback: bool,
+    /// Its place within the origin's `max_requests`, if there is such a limit.
+    slot: Option<Rc<Slot>>,
 }
 
 /// A response whose body is unread, and the server that has sent it.
@@ -167,6 +170,7 @@ impl Request {
             headers,
             body: None,
             has_fallback,
+            slot: self.take_slot(lane).await?,
         };
         let asking = async {
             let sent = self.now();
@@ -194,6 +198,8 @@ impl Request {
             ),
         };
 
+        let slot = self.take_slot(lane).await?;
+
         // Each chunk of the body restarts the timeout.
         let last_chunk = Rc::new(Cell::new(Instant::now()));
         let body = body.inspect({
@@ -212,6 +218,7 @@ impl Request {
             headers: &headers,
             body: Some(Rc::new(RefCell::new(body.boxed_local()))),
             has_fallback: false,
+            slot,
         };
         let asking = Box::pin(async {
             let sent = self.now();
@@ -236,6 +243,7 @@ impl Request {
             headers: &headers,
             body: None,
             has_fallback: false,
+            slot: self.take_slot(Lane::Passthrough).await?,
         };
         let asking = async {
             let sent = self.now();
@@ -328,10 +336,10 @@ impl Request {
         let config = &self.origin.config;
         let server = &self.origin.servers[index];
         let start = Instant::now();
-        let result = match self.send_once(server, request).await {
+        let result = match self.send_once(index, request).await {
             // The server may just have closed a pooled connection.
             Err(CacheError::Closed) if request.is_repeatable() => {
-                self.send_once(server, request).await
+                self.send_once(index, request).await
             }
             result => result,
         };
@@ -361,13 +369,15 @@ impl Request {
         result
     }
 
-    /// Makes one attempt to send a request to a server. Fails with [`CacheError::Unreachable`] if
-    /// there is no connection, and otherwise with [`CacheError::Closed`].
+    /// Makes one attempt to send a request to the server at `index`. Fails with
+    /// [`CacheError::Unreachable`] if there is no connection, and otherwise with
+    /// [`CacheError::Closed`].
     async fn send_once(
         &self,
-        server: &Server,
+        index: usize,
         request: &OriginRequest<'_>,
     ) -> Result<http1::Response<Incoming>, CacheError> {
+        let server = &self.origin.servers[index];
         let names = self.names(&self.url);
         let path = self.terms.target.as_ref().unwrap_or(&self.url.path);
         let url = format!("{}{path}", server.url);
@@ -380,7 +390,8 @@ impl Request {
         self.origin.sent_requests.fetch_add(1, Ordering::Relaxed);
         let connections = &self.worker.connections;
         let client = connections.client(&self.origin, &names, request.reuse());
-        client.request(outgoing).await.map_err(|error| {
+        let response = self.holding_slot(request.slot.clone(), index, client.request(outgoing));
+        response.await.ok_or(CacheError::Closed)?.map_err(|error| {
             self.origin.on_error(server, &error);
             if error.is_connect() {
                 CacheError::Unreachable

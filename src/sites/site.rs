@@ -308,6 +308,7 @@ fn parse_origin(settings: &OriginSettings, site: &SiteSettings) -> Result<Origin
         domain: representative_domain(site),
         urls,
         timeout,
+        max_requests: settings.max_requests.map(parse_max_requests).transpose()?,
         host: settings.host.clone(),
         sni: settings.sni.clone(),
         ca: settings.ca.clone(),
@@ -320,6 +321,16 @@ fn parse_origin(settings: &OriginSettings, site: &SiteSettings) -> Result<Origin
             .collect(),
         ..OriginConfig::default()
     })
+}
+
+fn parse_max_requests(count: u32) -> Result<u16, SiteError> {
+    match u16::try_from(count) {
+        Ok(count @ 1..) => Ok(count),
+        Ok(0) | Err(_) => Err(SiteError::new(
+            "max_requests",
+            "expected a number from 1 to 65535; leave it out for no limit",
+        )),
+    }
 }
 
 /// Validates the `urls` of an origin, and returns them without trailing slashes.

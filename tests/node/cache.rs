@@ -5,6 +5,7 @@ mod departures;
 mod faults;
 mod forwarding;
 mod health;
+mod limit;
 mod network;
 pub(crate) mod origin;
 mod prepared;
