@@ -1,37 +1,24 @@
 //! The requests that go straight to the origin: other methods than `GET` and `HEAD`, requests with
-//! a body, and WebSockets.
+//! a body, and tunnels.
 
-use std::io;
+pub(crate) mod tunnel;
+
 use std::rc::Rc;
-use std::time::Duration;
 
-use actix_web::http::header::{self, HeaderValue};
-use actix_web::http::{ConnectionType, StatusCode, Version};
+use actix_web::http::{Version, header};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
-use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use gossip_cdn_server::body::{Body, RefusedBody, most_bytes};
-use gossip_cdn_server::timeout::ClientTimeout;
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::origins::Lane;
-use crate::reply::respond;
 use crate::request::Request;
 use crate::rules::storing::{self, MAX_GROUPS};
 use crate::rules::{Head, forwarding};
 use crate::status::CacheError;
-use crate::upstream::{Chunks, Response, Upload};
+use crate::upstream::{Response, Upload};
 
-/// A WebSocket is closed if its client sends nothing for a day.
-const WEBSOCKET: ClientTimeout = ClientTimeout {
-    idle: Duration::from_hours(24),
-    rate: 0,
-};
-/// The size of the buffer for each read from the origin's side of a WebSocket, in bytes.
-const WEBSOCKET_BUFFER: usize = 8 << 10;
 /// A body of at most so many bytes is read before the origin is asked. So forms and logins do not
 /// wait among slow uploads, and take no connection to the origin if they stall.
 const SMALL_BODY: u64 = 16 << 10;
@@ -160,67 +147,4 @@ impl Request {
             self.worker.purge(targets).await;
         }
     }
-
-    /// Asks the origin for a WebSocket. If the origin agrees, relays the bytes between it and the
-    /// client, in both directions.
-    pub(crate) async fn tunnel(
-        &self,
-        client: &HttpRequest,
-        incoming: Payload,
-    ) -> Result<HttpResponse, CacheError> {
-        let (response, upgraded) = self.upgrade().await?;
-        let Some(upgraded) = upgraded else {
-            let mut refusal = self.pass_on(response);
-            // The server would take all that follows on this connection for the body of this
-            // request.
-            refusal
-                .head_mut()
-                .set_connection_type(ConnectionType::Close);
-            return Ok(refusal);
-        };
-
-        let (from_origin, to_origin) = tokio::io::split(TokioIo::new(upgraded));
-        let from_client = Body::new(client, incoming, WEBSOCKET);
-        actix_rt::spawn(write_chunks(from_client, to_origin));
-        let to_client = self.streamed(None, read_chunks(from_origin));
-
-        let mut accepted = respond(
-            StatusCode::SWITCHING_PROTOCOLS,
-            response.head.headers,
-            to_client,
-        );
-        accepted
-            .headers_mut()
-            .insert(header::UPGRADE, HeaderValue::from_static("websocket"));
-        accepted
-            .head_mut()
-            .set_connection_type(ConnectionType::Upgrade);
-        accepted.head_mut().no_chunking(true);
-        Ok(accepted)
-    }
-}
-
-/// Copies the client's bytes to the origin until they end or fail, and then closes that direction.
-async fn write_chunks(
-    mut from_client: Body,
-    mut to_origin: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
-    while let Some(Ok(bytes)) = from_client.next().await {
-        to_origin.write_all(&bytes).await?;
-        to_origin.flush().await?;
-    }
-    to_origin.shutdown().await
-}
-
-/// Turns the origin's side of a WebSocket into a stream of chunks.
-fn read_chunks(from_origin: impl AsyncRead + Unpin + 'static) -> Chunks {
-    let chunks = stream::try_unfold(from_origin, |mut from_origin| async move {
-        let mut buffer = BytesMut::with_capacity(WEBSOCKET_BUFFER);
-        match from_origin.read_buf(&mut buffer).await {
-            Ok(0) => Ok(None),
-            Ok(_) => Ok(Some((buffer.freeze(), from_origin))),
-            Err(_) => Err(CacheError::Truncated),
-        }
-    });
-    chunks.boxed_local()
 }

@@ -231,17 +231,17 @@ impl Request {
         }
     }
 
-    /// Asks the origin for a WebSocket. Returns its response, and the connection if it has agreed.
+    /// Sends a request with `Upgrade` among its `headers`. Returns the origin's response, and the
+    /// connection if it has agreed. Fails if it switches to a protocol that was not offered.
     pub(crate) async fn upgrade(
         &self,
+        headers: &HeaderMap,
+        body: Option<Upload>,
     ) -> Result<(Response, Option<hyper::upgrade::Upgraded>), CacheError> {
-        let mut headers = self.headers.clone();
-        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
         let request = OriginRequest {
-            method: &Method::GET,
-            headers: &headers,
-            body: None,
+            method: &self.method,
+            headers,
+            body: body.map(|body| Rc::new(RefCell::new(body))),
             has_fallback: false,
             slot: self.take_slot(Lane::Passthrough).await?,
         };
@@ -249,6 +249,14 @@ impl Request {
             let sent = self.now();
             let mut answer = self.send(&request).await?;
             let upgraded = hyper::upgrade::on(&mut answer.response).await.ok();
+            let offer = headers.get(header::UPGRADE).map(HeaderValue::as_bytes);
+            let is_offered = |chosen: &http1::HeaderValue| {
+                offer.is_some_and(|offer| offer.eq_ignore_ascii_case(chosen.as_bytes()))
+            };
+            let chosen = answer.response.headers().get_all(http1::header::UPGRADE);
+            if upgraded.is_some() && !chosen.iter().all(is_offered) {
+                return Err(CacheError::Closed);
+            }
             Ok((self.convert_response(answer, sent), upgraded))
         };
         self.run_in_lane(Lane::Passthrough, Box::pin(asking)).await

@@ -49,6 +49,8 @@ pub struct Destination<'a> {
     /// Whether the site allows the path in a header such as `X-Original-URL`. Otherwise that header
     /// is removed.
     pub keeps_path_override: bool,
+    /// The protocols besides WebSocket for which a tunnel is opened.
+    pub upgrades: &'a [String],
     /// What the guards of the site change in the visitor's headers.
     pub changes: HeaderChanges,
 }
@@ -73,6 +75,7 @@ pub async fn serve(
     body: Payload,
 ) -> Result<HttpResponse, Problem> {
     refuse_loop(client.headers(), destination.name)?;
+    let tunnel = bypass::tunnel::protocol_of(client, destination.upgrades)?;
     let visit = Visit {
         worker: &worker,
         destination: &destination,
@@ -88,7 +91,7 @@ pub async fn serve(
     } else {
         Departure::default()
     };
-    let answer = unless_departed(&departure, pin!(visit.answer(body)))
+    let answer = unless_departed(&departure, pin!(visit.answer(body, tunnel)))
         .await
         .unwrap_or(Err(CacheError::Timeout));
     visit.record(&answer);
@@ -202,11 +205,16 @@ struct Visit<'a> {
 
 impl Visit<'_> {
     /// Answers the request through the cache if possible, and otherwise straight from the origin.
-    async fn answer(&self, body: Payload) -> Result<Answer, CacheError> {
+    /// `tunnel` is the protocol to which the connection is to switch, if any.
+    async fn answer(
+        &self,
+        body: Payload,
+        tunnel: Option<HeaderValue>,
+    ) -> Result<Answer, CacheError> {
         let client = self.client;
-        if client.method() == Method::GET && forwarding::is_websocket(client.headers()) {
+        if let Some(protocol) = tunnel {
             let request = self.request(self.message());
-            let response = Box::pin(request.tunnel(client, body)).await?;
+            let response = Box::pin(request.tunnel(protocol, client, body)).await?;
             return Ok((response, Status::BYPASS));
         }
 

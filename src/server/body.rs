@@ -16,7 +16,7 @@ use gossip_cdn_model::Sha256Digest;
 use gossip_cdn_platform::sha256::Sha256;
 
 use crate::pool::Permit;
-use crate::serve::Connection;
+use crate::serve::{Connection, divert};
 use crate::timeout::ClientTimeout;
 
 type Chunk = Result<Bytes, PayloadError>;
@@ -83,6 +83,22 @@ impl Body {
 
     /// Creates a body that reads the `payload` of `request` until it ends or the client times out.
     pub fn new(request: &HttpRequest, payload: Payload, client_timeout: ClientTimeout) -> Self {
+        Self::of_chunks(request, payload, client_timeout)
+    }
+
+    /// Creates a stream of all that the client sends after `request`, which asks for another
+    /// protocol than WebSocket. The connection then carries no further request. Returns `None` in
+    /// HTTP/2, or if the body of the request has not been read to its end.
+    pub fn after_request(request: &HttpRequest, client_timeout: ClientTimeout) -> Option<Self> {
+        let chunks = divert(request)?.map(Ok);
+        Some(Self::of_chunks(request, chunks, client_timeout))
+    }
+
+    fn of_chunks(
+        request: &HttpRequest,
+        payload: impl Stream<Item = Chunk> + Unpin + 'static,
+        client_timeout: ClientTimeout,
+    ) -> Self {
         let connection = request.conn_data::<Rc<Connection>>().cloned();
         let chunks = with_timeout(report_reads(payload, connection), client_timeout);
         Self(Rc::new(RefCell::new(Inner {
@@ -109,7 +125,7 @@ impl Body {
 /// Reports the reads of `payload` to its connection, which counts the bytes, and reads further
 /// ahead whenever the handler waits for more.
 fn report_reads(
-    mut payload: Payload,
+    mut payload: impl Stream<Item = Chunk> + Unpin,
     connection: Option<Rc<Connection>>,
 ) -> impl Stream<Item = Chunk> + Unpin {
     let mut held_body = connection

@@ -57,6 +57,7 @@ use self::departure::Phase;
 use self::http2::Frames;
 use self::long_targets::Refusal;
 use self::pipeline::Pipeline;
+pub(crate) use self::pipeline::divert;
 use self::server::{Serve, StartWorker};
 pub use self::server::{Server, Stop};
 pub(crate) use self::state::ServerState;

@@ -8,7 +8,7 @@ use actix_web::dev::RequestHead;
 use actix_web::http::Uri;
 use actix_web::http::header::{self, HeaderMap, HeaderName};
 use actix_web::web::Data;
-use gossip_cdn_cache::{Origin, Sharing, Terms, Worker};
+use gossip_cdn_cache::{Origin, Terms, Worker};
 use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteRule};
 use gossip_cdn_schema::site::admin::{ExplainRequest, ExplainResponse};
 use gossip_cdn_schema::site::paths::{Glob, Spellings};
@@ -136,7 +136,7 @@ impl Sites {
                 .add_guards(path, Target::Own, head.live_passwords())
                 .await;
             explanation
-                .add_origin(origin, decision.terms, decision.sharing)
+                .add_origin(origin, decision.terms.clone(), &decision)
                 .await;
         } else if settings.files == FileSource::Bucket {
             explanation.response.source = format!("the bucket {}", name.record.name);
@@ -270,19 +270,19 @@ impl Explanation<'_> {
         let terms = site
             .rules
             .proxy_terms(name, decision, proxy, &origin.config.name, &target);
-        self.add_origin(origin, terms, decision.sharing).await;
+        self.add_origin(origin, terms, decision).await;
         format!("{url}, by a proxy rule of the release")
     }
 
     /// Names `origin` as the source, sends the request there, and adds whether the cache would
     /// store the response.
-    async fn add_origin(&mut self, origin: &Arc<Origin>, terms: Terms, sharing: Sharing<'_>) {
+    async fn add_origin(&mut self, origin: &Arc<Origin>, terms: Terms, decision: &Decision<'_>) {
         self.response.source = format!(
             "the origin {} at {}",
             origin.config.name,
             origin.config.urls.join(", or else ")
         );
-        let destination = self.checks.destination(origin, terms, sharing);
+        let destination = self.checks.destination(origin, terms, decision);
         self.response.caching = Box::pin(gossip_cdn_cache::explain(
             Data::clone(self.worker),
             destination,

@@ -15,6 +15,7 @@
 //! | `file` | a site as TOML, and errors with their line numbers |
 //! | `guards` | restrictions by address, rate, signature, password and forward auth |
 //! | `overrides` | headers that override the path of a request |
+//! | `upgrades` | the protocols for which a rule may allow a tunnel |
 //! | `releases` | which release answers a request |
 //! | `local_releases` | keeping a complete copy of the live release on this node |
 //! | `responses`, `pacing` | the headers that rules set; the memory of an HTTP/2 response |
@@ -38,6 +39,7 @@ mod rollout;
 mod rules;
 mod setting;
 mod site;
+mod upgrades;
 mod visit;
 
 use std::collections::BTreeMap;

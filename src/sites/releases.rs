@@ -407,7 +407,7 @@ impl<F: Files> Visit<'_, F> {
         let terms =
             site.rules
                 .proxy_terms(self.name, decision, proxy, &origin.config.name, &target);
-        let destination = checks.destination(origin, terms, decision.sharing);
+        let destination = checks.destination(origin, terms, decision);
         Ok(self.forward(destination, body).await?)
     }
 

@@ -19,6 +19,7 @@ use gossip_cdn_service::sites::SiteName;
 
 use crate::guards::Guard;
 use crate::setting::{SiteError, parse_duration};
+use crate::upgrades::check_upgrades;
 
 /// The value of `origin` that stands for the site's own files.
 pub(crate) const FILES: &str = "files";
@@ -51,6 +52,8 @@ pub(crate) struct Decision<'a> {
     pub(crate) redirect: Option<(String, u16)>,
     pub(crate) terms: Terms,
     pub(crate) sharing: Sharing<'a>,
+    /// The protocols besides WebSocket for which a tunnel is opened.
+    pub(crate) upgrades: &'a [String],
     /// An empty value removes a header.
     pub(crate) response_headers: Vec<(&'a str, &'a str)>,
 }
@@ -213,6 +216,9 @@ impl<'a> Decision<'a> {
         if let Some(parameters) = settings.ignore_query.as_deref() {
             self.sharing.ignore_query = parameters;
         }
+        if let Some(protocols) = settings.upgrades.as_deref() {
+            self.upgrades = protocols;
+        }
 
         for (name, value) in &settings.response_headers {
             self.response_headers.push((name, value));
@@ -291,6 +297,7 @@ impl Rule {
             ));
         }
         check_headers(settings, site)?;
+        check_upgrades(settings)?;
 
         let lifetime = parse_duration("lifetime", settings.lifetime.as_deref())?;
         let stale = parse_duration("stale", settings.stale.as_deref())?;

@@ -238,7 +238,7 @@ impl<F: Files> Visit<'_, F> {
 
         let destination = Destination {
             keeps_path_override: overrides.may_be_sent(site, self.name, decision),
-            ..checks.destination(origin, decision.terms.clone(), decision.sharing)
+            ..checks.destination(origin, decision.terms.clone(), decision)
         };
         Ok(self.forward(destination, body).await?)
     }

@@ -15,3 +15,4 @@ mod requests;
 mod rules;
 mod sharing;
 mod traffic;
+mod tunnels;

@@ -131,12 +131,22 @@ pub(crate) fn is_loop(request: &HeaderMap, name: &str) -> bool {
     items(&joined(request, CDN_LOOP).unwrap_or_default()).any(|item| item == name)
 }
 
-/// Returns whether a request asks for a WebSocket. No other upgrade is forwarded, because the cache
-/// could not see the requests within that protocol.
+/// Returns whether a request asks for a WebSocket.
 pub(crate) fn is_websocket(request: &HeaderMap) -> bool {
     request
         .get(header::UPGRADE)
         .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
+}
+
+/// Returns the first protocol in a request's `Upgrade` that is among `allowed`, as the request
+/// spells it. WebSockets do not count, because they need no permission.
+pub(crate) fn offered_protocol(request: &HeaderMap, allowed: &[String]) -> Option<HeaderValue> {
+    let offers = joined(request, header::UPGRADE)?;
+    let protocol = items(&offers).find(|offer| {
+        let is_allowed = allowed.iter().any(|name| name.eq_ignore_ascii_case(offer));
+        is_allowed && !offer.eq_ignore_ascii_case("websocket")
+    })?;
+    HeaderValue::try_from(protocol).ok()
 }
 
 /// Makes a redirect to `origin`, a base URL, relative, so that the client stays with the cache.

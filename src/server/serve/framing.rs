@@ -38,6 +38,8 @@ pub(super) enum Position {
     Trailers(Line),
     /// Another protocol, such as WebSocket, which lasts as long as the connection.
     Upgraded,
+    /// Another protocol that actix-web does not know. No further byte is passed on.
+    Diverted,
 }
 
 /// Whether the current line of the headers or trailers has any text yet.
@@ -78,7 +80,8 @@ impl Position {
             | Self::OverlongLine
             | Self::Head(_)
             | Self::AfterHead
-            | Self::Upgraded => false,
+            | Self::Upgraded
+            | Self::Diverted => false,
         }
     }
 
@@ -86,7 +89,7 @@ impl Position {
     /// the request. Returns how many bytes it has consumed, and the position after them.
     ///
     /// Returns `None` if it cannot advance: there are no bytes, the headers have to be parsed
-    /// first, or the request line is too long.
+    /// first, the request line is too long, or the bytes are diverted.
     pub(super) fn step(self, bytes: &[u8]) -> Option<(usize, Self)> {
         let first = *bytes.first()?;
         Some(match self {
@@ -98,7 +101,7 @@ impl Position {
                 (count, Some(line)) => (count, Self::Head(line)),
                 (count, None) => (count, Self::AfterHead),
             },
-            Self::AfterHead | Self::OverlongLine => return None,
+            Self::AfterHead | Self::OverlongLine | Self::Diverted => return None,
             Self::Body(left) => match consume(left, bytes) {
                 (count, 0) => (count, Self::BeforeHead),
                 (count, left) => (count, Self::Body(left)),

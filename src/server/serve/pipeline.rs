@@ -9,6 +9,8 @@
 //! 3. With [`MAX_HELD`] bytes held back, the reading stops, and TCP slows the client down. If that
 //!    client leaves, the next write fails.
 
+mod diversion;
+
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
@@ -23,6 +25,7 @@ use actix_web::web::{Buf as _, Bytes, BytesMut};
 use gossip_cdn_platform::host;
 use tokio::io::ReadBuf;
 
+pub(crate) use self::diversion::divert;
 use super::departure::Phase;
 use super::expect::Continue;
 use super::framing::Position;
@@ -42,6 +45,8 @@ pub(super) struct Pipeline {
     has_ended: Cell<bool>,
     /// Wakes the connection, if it waits with bytes held back.
     waiting: Cell<Option<Waker>>,
+    /// Wakes the handler that waits for the held bytes: see [`divert`].
+    diverted_to: Cell<Option<Waker>>,
     pub(super) interim: Rc<Continue>,
 }
 
@@ -64,6 +69,7 @@ impl Pipeline {
             held: RefCell::default(),
             has_ended: Cell::new(false),
             waiting: Cell::new(None),
+            diverted_to: Cell::new(None),
             interim: Rc::default(),
         })
     }
@@ -112,6 +118,9 @@ impl Pipeline {
             };
             held.extend_from_slice(&arrived[passed..]);
             buffer.set_filled(start + passed);
+            if let Some(handler) = self.diverted_to.take() {
+                handler.wake();
+            }
             if passed > 0 {
                 return Poll::Ready(Ok(()));
             }
@@ -208,6 +217,10 @@ impl Pipeline {
     /// Decides what becomes of the rest of the request's body, now that its `response` is known.
     fn on_response(&self, response: &mut ResponseHead, connection: &Connection) {
         if self.interim.cancel() {
+            response.set_connection_type(ConnectionType::Close);
+        }
+        let is_diverted = self.position.get() == Position::Diverted;
+        if is_diverted && response.status != StatusCode::SWITCHING_PROTOCOLS {
             response.set_connection_type(ConnectionType::Close);
         }
         let is_unread = self.position.get().is_in_body();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use actix_web::dev::RequestHead;
 use actix_web::http::header::{HeaderMap, HeaderValue};
 use actix_web::web::Data;
-use gossip_cdn_cache::{Destination, HeaderChanges, Origin, Sharing, Terms, Worker};
+use gossip_cdn_cache::{Destination, HeaderChanges, Origin, Terms, Worker};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::bucket::site::RELEASE_PREFIX;
 use gossip_cdn_schema::keys::{escaped, is_folder};
@@ -27,6 +27,7 @@ use super::login::Login;
 use super::passwords::has_valid_login;
 use super::signature::{SignatureError, SignedRequest};
 use super::{Credentials, Guard, Refusal, Rejection};
+use crate::rules::Decision;
 use crate::site::Site;
 
 /// A request, as far as the guards read it.
@@ -371,7 +372,7 @@ impl<'a> Checks<'a> {
         &self,
         origin: &'d Arc<Origin>,
         mut terms: Terms,
-        mut sharing: Sharing<'d>,
+        decision: &Decision<'d>,
     ) -> Destination<'d>
     where
         'a: 'd,
@@ -389,6 +390,7 @@ impl<'a> Checks<'a> {
             },
         };
         // A response for a visitor whom the origin knows is not for anybody else.
+        let mut sharing = decision.sharing;
         sharing.bypass |= !changes.added.is_empty();
 
         // The proxy rule of a release cannot set these headers either.
@@ -402,6 +404,7 @@ impl<'a> Checks<'a> {
             name: &self.name.host,
             terms,
             sharing,
+            upgrades: decision.upgrades,
             has_site_password: self.has_password,
             keeps_path_override: false,
             changes,

@@ -55,6 +55,7 @@ impl Checks<'_> {
                 ..Terms::default()
             },
             sharing: Sharing::default(),
+            upgrades: &[],
             has_site_password: self.has_password,
             keeps_path_override: false,
             changes,
