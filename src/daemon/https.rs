@@ -1,22 +1,17 @@
 //! Keeps the visitors of sites and origins on HTTPS: by redirects, and by
 //! `Strict-Transport-Security` (RFC 6797).
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::uri::Authority;
-use actix_web::{App, HttpRequest, HttpResponse, web};
+use actix_web::{HttpRequest, HttpResponse};
 use gossip_cdn_server::guard::host_name;
 use gossip_cdn_server::request::reuse;
-use gossip_cdn_server::serve;
 use gossip_cdn_server::transport::is_https;
 
 use crate::acme::Certificates;
-
-/// The most connections to the port that only redirects.
-const MAX_REDIRECTED: usize = 1024;
 
 /// A node's settings for keeping visitors on HTTPS.
 pub(super) struct Https {
@@ -87,20 +82,10 @@ fn redirect(request: &HttpRequest, name: &str, port: u16) -> HttpResponse {
         .finish()
 }
 
-/// Starts a server on `address` that redirects every request to HTTPS at `port`.
-pub(super) fn start_redirector(address: SocketAddr, port: u16) -> std::io::Result<serve::Server> {
-    let handler = move |request: HttpRequest| async move {
-        match host_name(request.head()) {
-            Some(name) => redirect(&request, &name, port),
-            None => HttpResponse::BadRequest().finish(),
-        }
-    };
-    let app = move || App::new().default_service(web::to(handler));
-    let settings = serve::Settings {
-        workers: Some(1),
-        max_waiting: Some(MAX_REDIRECTED),
-        ..serve::Settings::default()
-    };
-
-    serve::serve(vec![serve::listen(address)?], settings, app, |_, _| ())
+/// Answers a request at the port of `--redirect-from` with a redirect to HTTPS at `port`.
+pub(super) fn redirect_to_port(request: &HttpRequest, port: u16) -> HttpResponse {
+    match host_name(request.head()) {
+        Some(name) => redirect(request, &name, port),
+        None => HttpResponse::BadRequest().finish(),
+    }
 }

@@ -24,7 +24,7 @@ use gossip_cdn_server::request::{client_of, key_of, note, unless_abandoned};
 use gossip_cdn_server::serve::Relayed;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::sites::SiteName;
-use gossip_cdn_sites::{ForOrigin, Sites};
+use gossip_cdn_sites::{ForOrigin, Sites, is_purge};
 
 use crate::acme::sharing;
 use crate::https::Https;
@@ -89,6 +89,23 @@ pub(super) async fn route(
         }
     }
     serve_api(&guards, request, next).await
+}
+
+/// The middleware of the port that redirects to HTTPS. It serves only the purges of sites itself,
+/// because applications send them to port 80.
+pub(super) async fn route_purges(
+    worker: Data<cache::Worker>,
+    sites: Data<Sites>,
+    https: Data<Https>,
+    request: ServiceRequest,
+    next: Next<BoxBody>,
+) -> actix_web::Result<ServiceResponse> {
+    if is_purge(request.method())
+        && let Some(name) = site_of(request.request())
+    {
+        return Box::pin(serve_visitor(request, &name, &sites, &worker, &https)).await;
+    }
+    next.call(request).await
 }
 
 /// Serves a request to one of the two APIs, and applies the CORS rules of its bucket, if any.
@@ -229,8 +246,13 @@ async fn serve_visitor(
     worker: &Data<cache::Worker>,
     https: &Https,
 ) -> actix_web::Result<ServiceResponse> {
-    // A redirect to HTTPS keeps the signature in its URL.
-    let redirect = https.redirect(request.request());
+    // Applications send their purges by plain HTTP, and most follow no redirect.
+    let redirect = if is_purge(request.method()) {
+        None
+    } else {
+        https.redirect(request.request())
+    };
+    // This comes second, so that the redirect keeps the signature in its URL.
     sites.receive(&mut request, name);
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
@@ -259,7 +281,11 @@ async fn serve_visitor(
     https.add_hsts(&request, &mut response);
 
     // `into_response` would drop the response's error, from which the error page is made.
-    Ok(ServiceResponse::new(request, response))
+    let response = ServiceResponse::new(request, response);
+    if is_purge {
+        audit::record(&response).await;
+    }
+    Ok(response)
 }
 
 /// Passes a request to the S3 API, or checks its host and origin and passes it to the native API.

@@ -33,7 +33,7 @@ use self::edge::Edge;
 use crate::announcer::Announcer;
 use crate::config::{LISTEN, NodeConfig};
 use crate::enrolment::state_file::StateFile;
-use crate::{RunningNode, StartError, https, open_files};
+use crate::{RunningNode, StartError, open_files};
 
 /// Starts a node, and returns when it serves requests. If the node has to wait for its peers first,
 /// it announces itself through `announcer` in the meantime.
@@ -64,7 +64,7 @@ async fn run_steps(
         .map(serve::listen)
         .transpose()
         .map_err(|error| StartError::Config(format!("--also-listen: {error}")))?;
-    let redirector = start_redirector(&config, port)?;
+    let redirector = server::Redirector::listen(&config, port)?;
     let dns = Dns::new(config.dns.clone());
     let name_server = NameServer::open(&dns).map_err(StartError::Config)?;
 
@@ -109,6 +109,7 @@ async fn run_steps(
     let server = server::start(
         &config,
         listeners,
+        redirector,
         &backend,
         &edge,
         tasks,
@@ -138,7 +139,7 @@ async fn run_steps(
         id,
         address,
         server: server.handle,
-        redirector,
+        redirector: server.redirector,
         streams: server.streams,
         service,
         traffic: edge.traffic,
@@ -161,19 +162,6 @@ fn open_certificate(config: &NodeConfig) -> Result<Option<Arc<Certificate>>, Sta
     let certificate = Certificate::open(chain, key)
         .map_err(|error| StartError::Config(format!("--tls-cert, --tls-key: {error}")))?;
     Ok(Some(Arc::new(certificate)))
-}
-
-/// Starts the server of `--redirect-from`, if that flag is set.
-fn start_redirector(
-    config: &NodeConfig,
-    https_port: u16,
-) -> Result<Option<serve::Server>, StartError> {
-    let Some(address) = config.redirect_from else {
-        return Ok(None);
-    };
-    let server = https::start_redirector(address, https_port)
-        .map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
-    Ok(Some(server))
 }
 
 /// Returns a spawner whose tasks are registered with `tracker`, so that a stop can wait for them.

@@ -125,6 +125,7 @@ mod tests {
             "domains = ['A.org']",
             "redirect_from = ['a.org']",
             "preset = 'other'",
+            "purge_from = ['wiki.example.org']",
             "anonymous_headers = ['Cookie']",
         ] {
             assert!(

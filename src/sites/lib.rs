@@ -16,6 +16,7 @@
 //! | `guards` | restrictions by address, rate, signature, password and forward auth |
 //! | `overrides` | headers that override the path of a request |
 //! | `upgrades` | the protocols for which a rule may allow a tunnel |
+//! | `purge_requests` | `PURGE` from the addresses that a site names |
 //! | `releases` | which release answers a request |
 //! | `local_releases` | keeping a complete copy of the live release on this node |
 //! | `responses`, `pacing` | the headers that rules set; the memory of an HTTP/2 response |
@@ -33,6 +34,7 @@ mod guards;
 mod local_releases;
 mod overrides;
 mod pacing;
+mod purge_requests;
 mod releases;
 mod responses;
 mod rollout;
@@ -58,6 +60,7 @@ pub use self::file::{from_toml, hash_passwords, to_toml};
 use self::guards::Credentials;
 pub use self::guards::{Checks, Rejection};
 use self::local_releases::LocalReleases;
+pub use self::purge_requests::is_purge;
 pub use self::responses::{apply_file_rules, redirect};
 pub use self::rollout::Rollout;
 pub use self::setting::SiteError;

@@ -16,10 +16,12 @@ use gossip_cdn_schema::site::headers::check_request_header;
 use gossip_cdn_schema::site::paths::Spellings;
 use gossip_cdn_schema::site::redirects::{Proxy, is_within};
 use gossip_cdn_schema::site::{Series, VisitorRequest};
+use gossip_cdn_server::transport::AddressRange;
 use gossip_cdn_service::sites::guarded::restricts_access;
 use gossip_cdn_service::sites::{SiteName, SiteRecord};
 
 use crate::guards::{Login, Signers, parse_logins, parse_signers};
+use crate::purge_requests::parse_purge_from;
 use crate::rules::{FILES, Rule, Rules};
 use crate::setting::{SiteError, parse_duration};
 
@@ -32,6 +34,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) struct Site {
     pub(crate) rules: Rules,
     pub(crate) origins: BTreeMap<String, Arc<Origin>>,
+    pub(crate) purge_from: Vec<AddressRange>,
     pub(crate) signers: Signers,
     /// The origins that can be asked whether a request may pass.
     pub(crate) logins: Vec<Login>,
@@ -41,13 +44,16 @@ pub(crate) struct Site {
 
 /// Validates the settings of a site. This does not check whether its host names are free.
 pub fn check(settings: &SiteSettings) -> Result<(), SiteError> {
+    parse_purge_from(settings)?;
     parse_settings("", settings).map(drop)
 }
 
 /// Returns whether a site makes nodes call other servers, or restricts access. At an open node,
 /// anybody could change these settings.
 pub fn needs_locked_node(settings: &SiteSettings) -> bool {
-    !settings.origins.is_empty() || settings.rules.iter().any(restricts_access)
+    !settings.origins.is_empty()
+        || !settings.purge_from.is_empty()
+        || settings.rules.iter().any(restricts_access)
 }
 
 /// Returns whether a site could reach a cloud's metadata service, which gives credentials to the
@@ -189,6 +195,7 @@ fn parse_settings(
     let origins = parse_origins(name, settings)?;
     let logins = parse_logins(settings)?;
     let site = Site {
+        purge_from: parse_purge_from(settings)?,
         signers: parse_signers(settings)?,
         rules: parse_rules(settings)?,
         origins: BTreeMap::new(),

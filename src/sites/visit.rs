@@ -28,6 +28,7 @@ use gossip_cdn_service::{Error, Service};
 use crate::asked::with_asked;
 use crate::guards::{Cause, Checks, Refusal, Rejection, Target, Visitor};
 use crate::overrides::PathOverrides;
+use crate::purge_requests::is_purge;
 use crate::responses::{apply_site_rules, make_private, redirect};
 use crate::rules::Decision;
 use crate::site::{Site, needs_locked_node};
@@ -123,6 +124,9 @@ impl<F: Files> Visit<'_, F> {
             return Err(unclear_path());
         }
         let path = Spellings::of_request(self.request.path()).ok_or_else(unclear_path)?;
+        if is_purge(self.request.method()) {
+            return Box::pin(self.purge(&site)).await;
+        }
         if let Some(answer) = self.redirect_to_main_domain() {
             return Ok(answer);
         }

@@ -9,6 +9,7 @@ mod limit;
 mod network;
 pub(crate) mod origin;
 mod prepared;
+mod purge_requests;
 mod purges;
 mod ranges;
 mod requests;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::App;
 use actix_web::middleware::from_fn;
 use actix_web::web::{self, Data, ServiceConfig};
+use actix_web::{App, HttpRequest};
 use gossip_cdn_cache::Worker;
 use gossip_cdn_http as http;
 use gossip_cdn_platform::net::Listener;
@@ -26,15 +26,19 @@ use gossip_cdn_sites::checks::Checker;
 use super::backend::Backend;
 use super::edge::Edge;
 use crate::config::NodeConfig;
-use crate::https::Https;
+use crate::https::{Https, redirect_to_port};
 use crate::{StartError, router, tls};
 
 /// How long the remaining requests may take after the server has stopped accepting connections.
 const DRAIN: Duration = Duration::from_secs(5);
+/// The most connections to the port that redirects.
+const MAX_REDIRECTED: usize = 1024;
 
 /// A running HTTP server.
 pub(super) struct Server {
     pub(super) handle: serve::Server,
+    /// The server of `--redirect-from`.
+    pub(super) redirector: Option<serve::Server>,
     /// The open event streams of clients.
     pub(super) streams: Streams,
     pub(super) sites: Arc<Sites>,
@@ -45,10 +49,11 @@ pub(super) struct Server {
 pub(super) fn start(
     config: &NodeConfig,
     listeners: Vec<Listener>,
+    redirector: Option<Redirector>,
     backend: &Backend,
     edge: &Edge,
     tasks: Tasks,
-    make_service: impl Fn() -> Service + Send + Sync + 'static,
+    make_service: impl Fn() -> Service + Clone + Send + Sync + 'static,
 ) -> Result<Server, StartError> {
     let Backend { store, driver, .. } = backend;
     let relay = Relay::new(driver.clone(), config.relay_rate);
@@ -57,7 +62,7 @@ pub(super) fn start(
     actix_rt::spawn(keep_standbys(own_key(store), routes, relayed));
 
     let service = make_service();
-    let shared = Shared::new(config, backend, edge, &service, relay, tasks)?;
+    let shared = Arc::new(Shared::new(config, backend, edge, &service, relay, tasks)?);
     let streams = shared.state.streams.clone();
     let sites = Arc::clone(&shared.sites);
 
@@ -78,6 +83,9 @@ pub(super) fn start(
         tunnels: Some(tunnels),
     };
 
+    let redirector = redirector
+        .map(|redirector| redirector.start(Arc::clone(&shared), make_service.clone()))
+        .transpose()?;
     let app = move || {
         App::new()
             .configure(problem::configure)
@@ -96,9 +104,54 @@ pub(super) fn start(
     })?;
     Ok(Server {
         handle,
+        redirector,
         streams,
         sites,
     })
+}
+
+/// The port of `--redirect-from`, before it is served.
+pub(super) struct Redirector {
+    listener: Listener,
+    https_port: u16,
+}
+
+impl Redirector {
+    /// Opens the port, if the flag is set.
+    pub(super) fn listen(config: &NodeConfig, https_port: u16) -> Result<Option<Self>, StartError> {
+        let Some(address) = config.redirect_from else {
+            return Ok(None);
+        };
+        let listener = serve::listen(address)
+            .map_err(|error| StartError::Config(format!("--redirect-from: {error}")))?;
+        Ok(Some(Self {
+            listener,
+            https_port,
+        }))
+    }
+
+    /// Starts a server that redirects every request to HTTPS, except the purges of sites.
+    fn start(
+        self,
+        shared: Arc<Shared>,
+        make_service: impl Fn() -> Service + Send + Sync + 'static,
+    ) -> std::io::Result<serve::Server> {
+        let port = self.https_port;
+        let redirect = move |request: HttpRequest| async move { redirect_to_port(&request, port) };
+        let app = move || {
+            App::new()
+                .configure(|app| shared.register(app, make_service()))
+                .default_service(web::to(redirect))
+                .wrap(from_fn(router::route_purges))
+                .wrap(from_fn(request::observe))
+        };
+        let settings = serve::Settings {
+            workers: Some(1),
+            max_waiting: Some(MAX_REDIRECTED),
+            ..serve::Settings::default()
+        };
+        serve::serve(vec![self.listener], settings, app, |_, _| ())
+    }
 }
 
 /// The state that all threads of the server share.

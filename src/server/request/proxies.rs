@@ -93,6 +93,20 @@ impl TrustedProxies {
         }
     }
 
+    /// Returns the address at which a request has begun, for a right that rests on that address
+    /// alone. Returns `None` if the apparent client may only have passed the request on: if it is a
+    /// trusted proxy, or if a forwarding header names somebody else before it.
+    pub fn first_sender_of(&self, request: &RequestHead) -> Option<IpAddr> {
+        let client = self.client_of(request);
+        let headers = &request.headers;
+        let mut named = hops(headers, header::X_FORWARDED_FOR.as_str())
+            .chain(hops(headers, "x-real-ip"))
+            .map(parse_hop)
+            .chain(hops(headers, header::FORWARDED.as_str()).map(forwarded_for));
+        let is_first = named.all(|hop| hop.is_some_and(|hop| hop == client || self.trusts(hop)));
+        (is_first && !self.trusts(client)).then_some(client)
+    }
+
     /// Finds the client in a chain of proxies. `hops` begins with the address nearest to this node,
     /// and the first one that is not a trusted proxy is the client. If the chain ends before that,
     /// or has an unreadable hop (`None`), returns the last readable one.
@@ -256,6 +270,35 @@ mod tests {
         ] {
             assert_eq!(client("::ffff:127.0.0.1", headers), expected, "{headers:?}");
             assert_eq!(client("11.0.0.1", headers), "11.0.0.1", "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_is_never_the_first_sender_whether_or_not_it_is_trusted() {
+        let proxies = TrustedProxies(vec!["10.0.0.1".parse().unwrap()]);
+        for (peer, header, is_first) in [
+            ("192.0.2.1", ("accept", "*/*"), true),
+            ("10.0.0.1", ("x-forwarded-for", "192.0.2.1"), true),
+            ("10.0.0.1", ("accept", "*/*"), false),
+            ("10.0.0.1", ("x-forwarded-for", "10.0.0.1"), false),
+            (
+                "10.0.0.1",
+                ("forwarded", "for=192.0.2.9, for=192.0.2.1"),
+                false,
+            ),
+            ("192.0.2.1", ("x-forwarded-for", "192.0.2.9"), false),
+            ("192.0.2.1", ("x-real-ip", "192.0.2.9"), false),
+            ("192.0.2.1", ("forwarded", "for=unknown"), false),
+        ] {
+            let request = TestRequest::get()
+                .peer_addr(SocketAddr::new(peer.parse().unwrap(), 1))
+                .insert_header(header)
+                .to_http_request();
+            assert_eq!(
+                proxies.first_sender_of(request.head()),
+                is_first.then_some([192, 0, 2, 1].into()),
+                "{peer} {header:?}"
+            );
         }
     }
 

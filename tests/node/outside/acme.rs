@@ -367,6 +367,10 @@ fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_dow
         (answer.status, answer.header("location")),
         (308, "https://a.example.test/healthz?a")
     );
+    // A purge gets its verdict instead, because applications follow no redirect.
+    let host = [("host", names[0])];
+    let answer = gossip_cdn_cluster::send("PURGE", &nodes[1].url("/a"), &host, None);
+    assert!(answer.problem(403).contains("purge_from"));
     nodes.remove(0);
     wait_for(&nodes, 4);
 }
