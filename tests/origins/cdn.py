@@ -44,7 +44,10 @@ def network(port):
     certify()
     binary = Path(os.environ["TARGET"]) / "debug/gossip-cdn"
     flags = "--log", "warn", "--tls-cert", CERTIFICATE, "--tls-key", KEY
-    nodes = [Node(binary, FOLDER / f"{address}-{port}", *flags, listen=f"{address}:{port}", root_key=ROOT_KEY) for address in NODES]
+    nodes = []
+    for address in NODES:
+        redirect = ["--redirect-from", f"{address}:80"] if port == 443 else []
+        nodes.append(Node(binary, FOLDER / f"{address}-{port}", *flags, *redirect, listen=f"{address}:{port}", root_key=ROOT_KEY))
     make_equal(nodes)
     for node in nodes:
         node.environment["SSL_CERT_FILE"] = AUTHORITY
@@ -118,10 +121,13 @@ class Application(unittest.TestCase):
 
     def get(self, path, node=0, **headers):
         """Asks one of the nodes, with only these headers."""
+        return self.ask("GET", path, node, headers)
+
+    def ask(self, method, path, node, headers, body=None):
         connection = http.client.HTTPConnection(self.name, timeout=120)
         plain = socket.create_connection((NODES[node], self.port), timeout=120)
         connection.sock = ssl.create_default_context(cafile=AUTHORITY).wrap_socket(plain, server_hostname=self.name)
-        connection.request("GET", path, headers={"Host": self.host, **headers})
+        connection.request(method, path, body, headers={"Host": self.host, **headers})
         response = connection.getresponse()
         answer = Answer(response.status, response.headers, response.read())
         connection.close()

@@ -78,6 +78,14 @@ impl Request {
         request.by(Sender::Stranger).about(host)
     }
 
+    /// Creates the `PURGE` that an application sends for a page of its site.
+    pub(crate) fn purge(host: &str, path: &str) -> Self {
+        Self {
+            method: "PURGE",
+            ..Self::visit(host, path)
+        }
+    }
+
     /// Sends it to the S3 API, with a signature.
     pub(crate) fn s3(mut self) -> Self {
         self.is_s3 = true;

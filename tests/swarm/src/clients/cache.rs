@@ -1,7 +1,8 @@
 //! Visits a site that is a cache in front of an origin, changes its pages, and purges them.
 //!
 //! At times the origin is slow. A visitor may then get a stale page, but never a purged one, not
-//! even from a fetch that began before the purge.
+//! even from a fetch that began before the purge. A purge comes from the API or as a `PURGE`, which
+//! a stranger tries too. In half of the runs, the origin has a tight `max_requests`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ pub(crate) struct Cache {
     /// What the origin has now.
     at_origin: Arc<Exclusive<Vec<Body>>>,
     is_origin_slow: Arc<Exclusive<bool>>,
+    has_origin_seen_purge: Arc<Exclusive<bool>>,
     /// What visitors get. A change at the origin begins a write, and its purge ends it.
     pages: [Register<Option<Body>>; PAGES],
     exists: Register<bool>,
@@ -45,6 +47,7 @@ impl Default for Cache {
         Self {
             at_origin: Arc::default(),
             is_origin_slow: Arc::default(),
+            has_origin_seen_purge: Arc::default(),
             pages: [(); PAGES].map(|()| Register::ordered(HOST, None)),
             exists: Register::ordered(HOST, false),
         }
@@ -63,7 +66,11 @@ impl Feature for Cache {
 
         let at_origin = Arc::clone(&self.at_origin);
         let is_slow = Arc::clone(&self.is_origin_slow);
+        let has_seen_purge = Arc::clone(&self.has_origin_seen_purge);
         let origin = serve(move |request| {
+            if request.method == "PURGE" {
+                has_seen_purge.set(true);
+            }
             let index = request.path.strip_prefix("/page/");
             let index = index.and_then(|index| index.parse::<usize>().ok());
             let body = match index {
@@ -82,7 +89,11 @@ impl Feature for Cache {
                 body,
             }
         });
-        let file = gossip_cdn_cluster::site_in_front_of(HOST, &origin);
+        let mut file = "purge_from = ['127.0.0.1']\n".to_owned();
+        if actor.chance(50) {
+            file.push_str("origins.app.max_requests = 1\n");
+        }
+        file.push_str(&gossip_cdn_cluster::site_in_front_of(HOST, &origin));
         let request = Request::put(&format!("/-/sites/{SITE}")).body(file);
         actor.insist(HOST, |actor| {
             let reply = actor.write(&node, &self.exists, true, request.clone());
@@ -102,11 +113,20 @@ impl Feature for Cache {
                 actor.send(&node, &Request::visit(HOST, "/account"));
             }
             30..40 => self.is_origin_slow.set(actor.chance(40)),
+            40..45 => {
+                let request = Request::purge(HOST, "/.*").header("x-forwarded-for", "203.0.113.9");
+                if actor.send(&node, &request).is_success() {
+                    actor.fail(HOST, "a stranger's PURGE has succeeded");
+                }
+            }
             _ => drop(self.visit(actor, &node, index)),
         }
     }
 
     fn check(&self, actor: &mut Actor) {
+        if self.has_origin_seen_purge.get() {
+            actor.fail(HOST, "a PURGE has reached the origin");
+        }
         for node in actor.own_nodes() {
             for index in 0..PAGES {
                 actor.insist(HOST, |actor| {
@@ -124,7 +144,11 @@ impl Cache {
         let page = &self.pages[index];
         let number = actor.begin_write(node, page, Some(body));
         self.at_origin.lock()[index] = body;
-        let request = Request::post(&format!("/-/purges?url=http://{HOST}/page/{index}"));
+        let request = match actor.random.random_range(0..4) {
+            0 => Request::purge(HOST, &format!("/page/{index}")),
+            1 => Request::purge(HOST, "/page/.*").header("x-purge-method", "regex"),
+            _ => Request::post(&format!("/-/purges?url=http://{HOST}/page/{index}")),
+        };
         // Even if the purge is refused, visitors may get the new page.
         if actor.send(node, &request.about(HOST)).is_success() {
             actor.end_write(page, number, Outcome::Done, false);

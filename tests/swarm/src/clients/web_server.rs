@@ -9,6 +9,7 @@ use gossip_cdn_world::thread;
 
 /// A request that the server has received.
 pub(crate) struct Received {
+    pub(crate) method: String,
     pub(crate) path: String,
     /// Its header lines, in lowercase.
     pub(crate) headers: String,
@@ -55,8 +56,10 @@ fn answer(mut stream: &TcpStream, respond: &impl Fn(&Received) -> Response) -> i
     let mut body = vec![0; length.unwrap_or(0)];
     reader.read_exact(&mut body)?;
 
+    let method = first_line.split(' ').next().unwrap_or_default().to_owned();
     let path = first_line.split(' ').nth(1).unwrap_or_default().to_owned();
     let response = respond(&Received {
+        method,
         path,
         headers,
         body,
