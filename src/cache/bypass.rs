@@ -1,6 +1,7 @@
 //! The requests that go straight to the origin: other methods than `GET` and `HEAD`, requests with
 //! a body, and tunnels.
 
+pub(crate) mod ask;
 pub(crate) mod tunnel;
 
 use std::rc::Rc;

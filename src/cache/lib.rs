@@ -13,7 +13,6 @@
 //!
 //! - `rules`: the rules of HTTP caching, without I/O.
 //! - `visit`, `explain`: whether a visitor's request may be shared, and in which form.
-//! - `ask`: a question about a request, for forward auth.
 //! - `request`, `lookup`, `reply`, `bypass`: the key of a request, where its response comes from,
 //!   and how that is sent.
 //! - `flights`, `fetch`: sharing a fetch among requests, and storing its response.
@@ -27,7 +26,6 @@
 //! - `compression`: brotli and gzip, for sites too.
 //! - `status`: `Cache-Status`, and errors.
 
-mod ask;
 mod bypass;
 mod compression;
 mod connections;
@@ -67,7 +65,7 @@ use gossip_cdn_store::{HttpCache as _, Store};
 use gossip_cdn_traffic::Traffic;
 use tokio::sync::watch;
 
-pub use self::ask::{Question, ask};
+pub use self::bypass::ask::{Question, ask};
 use self::compression::Compression;
 pub use self::compression::Content;
 use self::connections::Connections;
@@ -82,8 +80,8 @@ use self::id::Id;
 pub use self::origins::{Origin, OriginConfig, Terms};
 use self::purges::PurgeLog;
 pub use self::rules::sharing::{Sharing, without_parameters};
-pub use self::visit::{Destination, HeaderChanges, serve};
 pub use self::upstream::probes::{PROBE_AGENT, ProbeError};
+pub use self::visit::{Destination, HeaderChanges, serve};
 
 /// The memory for large chunks from the disk that are not sent yet, in bytes. A guess: 200
 /// downloads at full speed.

@@ -282,7 +282,7 @@ async fn serve_visitor(
 
     // `into_response` would drop the response's error, from which the error page is made.
     let response = ServiceResponse::new(request, response);
-    if is_purge {
+    if is_purge(response.request().method()) {
         audit::record(&response).await;
     }
     Ok(response)

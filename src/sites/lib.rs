@@ -138,8 +138,7 @@ impl Sites {
         if site.origins.is_empty() {
             return None;
         }
-        let path = site.path_for_source(&name, path);
-        Some(site.without_ignored_parameters(&name, &path))
+        Some(site.cached_path(&name, path))
     }
 
     /// Takes the signature and the cookies of logins out of a request under the name of a site.

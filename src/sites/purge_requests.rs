@@ -46,10 +46,8 @@ impl<F: Files> Visit<'_, F> {
     pub(crate) async fn purge(&self, site: &Site) -> Result<HttpResponse, Problem> {
         let request = self.request;
         check_sender(request, &site.purge_from)?;
-        // The request goes to no origin, so it does not matter which credentials it has.
-        let ignores_keys = true;
         self.files
-            .admit_for_origin(ignores_keys)
+            .admit_for_origin()
             .map_err(|error| self.files.problem(error))?;
         if site.origins.is_empty() {
             let why = "This site has no origin, so nothing of it is cached.";
@@ -63,13 +61,16 @@ impl<F: Files> Visit<'_, F> {
         };
         let (target, purged) = match forms::extent_of(request)? {
             Extent::Url(path) => {
-                let path = site.without_ignored_parameters(self.name, path);
+                let path = site.cached_path(self.name, path);
                 (PurgeTarget::url(host, &path), format!("{host}{path}"))
             }
-            Extent::Below(folder) => (
-                PurgeTarget::prefix(host, folder),
-                format!("{host}{folder}*"),
-            ),
+            Extent::Below(folder) => {
+                let folder = site.path_for_source(self.name, folder);
+                (
+                    PurgeTarget::prefix(host, &folder),
+                    format!("{host}{folder}*"),
+                )
+            }
         };
         note(request, |details| {
             details.action = Some(Action::Routine);

@@ -44,7 +44,6 @@ pub(crate) struct Site {
 
 /// Validates the settings of a site. This does not check whether its host names are free.
 pub fn check(settings: &SiteSettings) -> Result<(), SiteError> {
-    parse_purge_from(settings)?;
     parse_settings("", settings).map(drop)
 }
 
@@ -156,13 +155,10 @@ impl Site {
             .any(|prefix| is_within(proxy.bare_path(), prefix))
     }
 
-    /// Removes the query parameters that the rules ignore from `path_and_query`. The cache stores
-    /// the response under the result.
-    pub(crate) fn without_ignored_parameters(
-        &self,
-        name: &SiteName,
-        path_and_query: &str,
-    ) -> String {
+    /// Returns the path and the query under which the cache stores a response: in the spelling that
+    /// the guards require, and without the query parameters that the rules ignore.
+    pub(crate) fn cached_path(&self, name: &SiteName, path_and_query: &str) -> String {
+        let path_and_query = &self.path_for_source(name, path_and_query);
         let path = path_and_query.split('?').next().unwrap_or_default();
         let ignored = match Spellings::of_request(path) {
             Some(spellings) => {

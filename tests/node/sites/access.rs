@@ -204,12 +204,11 @@ fn the_password_of_a_release_covers_its_previews_its_rollbacks_and_what_later_re
 fn a_restriction_that_could_not_hold_is_refused() {
     let _world = virtual_time();
     let protected = "[[rules]]\npath = '/*'\npassword = ['a:b']";
-    assert!(
-        Node::locked()
-            .put_site("site", &format!("files = 'bucket'\n{protected}"))
-            .problem(400)
-            .contains("publish releases")
-    );
+    let locked = Node::locked();
+    locked.write("/site/a", b"public");
+    admin(&locked, &["bucket", "public", "site"]).expect(0);
+    let answer = locked.put_site("site", &format!("files = 'bucket'\n{protected}"));
+    assert!(answer.problem(409).contains("cannot guard public files"));
     let exposed = Node::start_with(Start {
         listen: "0.0.0.0:0".into(),
         flags: vec![

@@ -6,7 +6,7 @@ use gossip_cdn_cluster::{Answer, Node, ROOT, send};
 use gossip_cdn_world::thread::sleep;
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
-use crate::cache::origin::{FRESH, Origin, Seen, Step, Wire, network_with};
+use crate::cache::origin::{FRESH, Origin, Seen, Step, Wire, network_with, purge};
 use crate::virtual_time;
 
 /// Answers like a login server. The cookie `session` names the user. Only `boss` may see a path
@@ -199,6 +199,11 @@ fn admitted_visitors_share_one_fetch_and_each_gets_its_own_new_cookie() {
         assert_eq!(answer.header("set-cookie"), "");
     }
     assert_eq!(app.count(), 1);
+
+    // The cache has the page under its canonical path, whichever spelling a purge names.
+    assert!(purge(&nodes[1], "/staff//pl%2561n").is_empty());
+    as_user(&nodes[0], "ada", "/staff/plan");
+    assert_eq!(app.count(), 2);
 }
 
 #[test]
