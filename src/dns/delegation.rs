@@ -16,6 +16,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use crate::domain::Domain;
 use crate::records::{challenge_name, name_of};
 use crate::resolver::{Recursion, addresses_of, ask_any, resolve};
+use crate::steering::check_families;
 use crate::{Dns, has_challenges_delegated};
 
 /// The most names of sites that are checked at once.
@@ -45,6 +46,7 @@ impl Dns {
             tokio::join!(join_all(domain_checks), host_checks.concat());
 
         let mut problems = check_nodes(&state);
+        problems.extend(check_families(&state.nodes));
         problems.extend(domain_problems.into_iter().flatten());
         problems.extend(host_problems);
         Ok(DelegationResponse {
@@ -129,6 +131,12 @@ async fn check_domain(name: &str, settings: &DomainSettings, nodes: &[DnsNode]) 
     let (delegated, servers) = tokio::join!(delegated_to(&domain.apex), join_all(lookups));
 
     let mut problems = Vec::new();
+    for warning in &domain.warnings {
+        problems.push(problem(
+            format!("in {name}, {warning}"),
+            "correct it with `gossip-cdn dns set` or `dns apply`",
+        ));
+    }
     if delegated.as_ref() != Some(&server_names) {
         problems.push(wrong_delegation(name, &domain, delegated, &servers));
     }
@@ -231,21 +239,14 @@ fn is_listed(node: &DnsNode, servers: &[ListedServer]) -> bool {
         .any(|address| node.addresses.contains(address))
 }
 
-/// Returns whether a name server answers with the domain's SOA record.
+/// Returns whether a name server answers for the domain as a node does.
 async fn serves_domain(server: &ListedServer, domain: &Domain) -> bool {
-    let asking = ask_any(
-        &server.addresses,
-        &domain.apex,
-        RecordType::SOA,
-        Recursion::Forbidden,
-    );
-    let Some(response) = asking.await else {
+    let (name, data) = domain.distinctive_record();
+    let kind = data.record_type();
+    let Some(response) = ask_any(&server.addresses, &name, kind, Recursion::Forbidden).await else {
         return false;
     };
-    response
-        .answers
-        .iter()
-        .any(|record| record.data == domain.soa)
+    response.answers.iter().any(|record| record.data == data)
 }
 
 /// Finds the addresses of a name server: in the domain's own records if it is within the domain,

@@ -8,11 +8,12 @@
 //!
 //! The modules:
 //!
-//! - [`settings`], `domain`, `records`: changing a domain, its names, and its fixed records.
+//! - [`settings`], `domain`: changing a domain, and the names that exist in it.
+//! - `zone_file`, `records`: reading fixed records, and host names.
 //! - `profile`, `monitor`: what a node says about itself, and probing all nodes.
 //! - `steering`, `geography`: which nodes a client gets.
-//! - `reply`, `limiter`, `server`, `transport`: the response to a packet, the rate limit, the
-//!   sockets, and the framing of messages.
+//! - `reply`, `lookup`: the response to a packet, and the records in it.
+//! - `limiter`, `server`, `transport`: the rate limit, the sockets, and the framing of messages.
 //! - `challenges`: proving a name to a certificate authority.
 //! - `delegation`, `resolver`: checking what other name servers say.
 
@@ -21,6 +22,7 @@ mod delegation;
 mod domain;
 mod geography;
 mod limiter;
+mod lookup;
 mod monitor;
 mod profile;
 mod records;
@@ -30,6 +32,7 @@ mod server;
 pub mod settings;
 mod steering;
 mod transport;
+mod zone_file;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

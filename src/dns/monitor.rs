@@ -6,6 +6,7 @@
 //!    answer.
 //! 3. Another thread reads the store and the core. If they hang, the probes go on with what was
 //!    read last.
+//! 4. The first snapshot does not wait for slow nodes, because queries wait for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,12 +17,13 @@ use futures_util::future::{join, join_all};
 use gossip_cdn_platform::http::ClientSettings;
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::calls::Target;
+use gossip_cdn_protocol::model::owner::dns::DomainSettings;
 use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::{Error, Service};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::Dns;
-use crate::domain::Domain;
+use crate::domain::{Domain, ServedBy};
 use crate::profile::{PROBE_TIMEOUT, Profile, SILENT, keep_reachable_addresses, probe};
 use crate::reply::Snapshot;
 use crate::steering::Candidate;
@@ -30,16 +32,70 @@ use crate::steering::Candidate;
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the settings and the members are read.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the first round waits for its probes. Resolvers give a server about a second.
+const FIRST_ROUND: Duration = Duration::from_millis(500);
+/// How often a starting name server looks for what it waits for.
+const START_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The settings and the members, as they were last read from the store and the core.
 pub(crate) struct Inputs {
-    domains: Arc<[Domain]>,
+    names: NameSettings,
     /// The other nodes of the owner.
     others: BTreeMap<NodeId, Target>,
     /// The nodes that still have an old network secret, and so must not get certificates.
     outdated: BTreeSet<NodeId>,
     /// The nodes that the operator has taken out of the answers.
     withheld: BTreeSet<NodeId>,
+}
+
+/// The stored settings that decide which names exist.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct NameSettings {
+    domains: BTreeMap<String, DomainSettings>,
+    /// The host names of all sites.
+    sites: Vec<String>,
+    /// The host names of the API at all nodes.
+    declared: Vec<String>,
+}
+
+/// The domains, with all that they were built from.
+#[derive(Default)]
+struct BuiltDomains {
+    names: NameSettings,
+    /// The host names of the API in the configurations of the nodes.
+    configured: BTreeSet<String>,
+    domains: Arc<[Domain]>,
+}
+
+impl BuiltDomains {
+    /// Returns the domains for these settings and nodes. They are built again only after a change.
+    fn update(&mut self, names: &NameSettings, nodes: &[Candidate]) -> Arc<[Domain]> {
+        let configured = nodes.iter().flat_map(|node| node.hosts.clone()).collect();
+        if self.names != *names || self.configured != configured {
+            self.names = names.clone();
+            self.configured = configured;
+            self.domains = self.build().into();
+        }
+        Arc::clone(&self.domains)
+    }
+
+    fn build(&self) -> Vec<Domain> {
+        let mut domains = Vec::new();
+        for (name, settings) in &self.names.domains {
+            // Only valid settings are stored, and `doctor` reports any others.
+            let Ok(mut domain) = Domain::new(name, settings, &self.names.sites) else {
+                continue;
+            };
+            for host in &self.names.declared {
+                domain.steer_api(host, ServedBy::AllNodes);
+            }
+            for host in &self.configured {
+                domain.steer_api(host, ServedBy::ConfiguredNodes);
+            }
+            domains.push(domain);
+        }
+        domains
+    }
 }
 
 /// What the probes have found out about a node.
@@ -94,34 +150,48 @@ impl Dns {
         }
     }
 
+    /// Waits for the first snapshot, unless the node must first get its records from others. A
+    /// resolver would avoid a server for minutes after a SERVFAIL, and a late answer does no harm.
+    pub(crate) async fn await_snapshot(&self, service: &Service) {
+        while self.snapshot().is_none() && service.settings.joining.check(Duty::Clients).is_ok() {
+            sleep(START_INTERVAL).await;
+        }
+    }
+
     /// Keeps probing all nodes, and rebuilds the snapshot after each round. `own_address` leads to
     /// this node's HTTP server. Never returns.
     pub(crate) async fn monitor(&self, service: &Service, own_address: SocketAddr) {
         let mut nodes = BTreeMap::<NodeId, Health>::new();
+        let mut domains = BuiltDomains::default();
         loop {
             let Some(inputs) = self.inputs.lock().clone() else {
-                sleep(REFRESH_INTERVAL).await;
+                sleep(START_INTERVAL).await;
                 continue;
             };
+            let mut duration = PROBE_INTERVAL;
+            if nodes.is_empty() {
+                duration = FIRST_ROUND;
+                // Even if no probe is answered, this node knows its own addresses.
+                let own = nodes.entry(service.id()).or_default();
+                own.profile = self.profile_assuming_ready(service).await;
+            }
             // The timer starts now, so that the probes count towards the interval.
-            let next_round = sleep(PROBE_INTERVAL);
+            let next_round = sleep(duration);
 
-            let other_probes = inputs
-                .others
-                .iter()
-                .map(async |(id, target)| (*id, probe(service, target).await));
-            let (own_answer, mut answers) = join(
-                self.probe_itself(service, own_address),
-                join_all(other_probes),
-            )
-            .await;
-            answers.push((service.id(), own_answer));
+            let other_probes = inputs.others.iter().map(async |(id, target)| {
+                let answer = timeout(duration, probe(service, target)).await;
+                (*id, answer.ok().flatten())
+            });
+            let own_probe = timeout(duration, self.probe_itself(service, own_address));
+            let (own_answer, mut answers) = join(own_probe, join_all(other_probes)).await;
+            answers.push((service.id(), own_answer.ok().flatten()));
 
             nodes.retain(|id, _| *id == service.id() || inputs.others.contains_key(id));
             for (id, answer) in answers {
                 nodes.entry(id).or_default().update(id, answer);
             }
-            *self.snapshot.lock() = Some(Arc::new(snapshot_of(&nodes, &inputs)));
+            let snapshot = snapshot_of(&nodes, &inputs, &mut domains);
+            *self.snapshot.lock() = Some(Arc::new(snapshot));
             next_round.await;
         }
     }
@@ -153,14 +223,12 @@ async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
     service.settings.joining.check(Duty::Clients)?;
 
     let settings = service.owner_settings()?;
-    let hosts = Vec::from_iter(service.sites.by_domain().into_keys());
-    let domains = settings
-        .domains
-        .iter()
-        .filter_map(|(name, domain)| Domain::new(name, domain, &hosts).ok())
-        .collect();
     let mut inputs = Inputs {
-        domains,
+        names: NameSettings {
+            domains: settings.domains,
+            sites: service.sites.by_domain().into_keys().collect(),
+            declared: settings.hosts.declared.into_keys().collect(),
+        },
         others: BTreeMap::new(),
         outdated: BTreeSet::new(),
         withheld: settings.withheld,
@@ -178,7 +246,11 @@ async fn read_inputs(service: &Service) -> Result<Inputs, Error> {
 
 /// Builds the snapshot from which queries are answered: the domains, the nodes that have addresses,
 /// and their pending challenges.
-fn snapshot_of(nodes: &BTreeMap<NodeId, Health>, inputs: &Inputs) -> Snapshot {
+fn snapshot_of(
+    nodes: &BTreeMap<NodeId, Health>,
+    inputs: &Inputs,
+    domains: &mut BuiltDomains,
+) -> Snapshot {
     let mut profiles: BTreeMap<NodeId, Profile> = nodes
         .iter()
         .map(|(id, health)| (*id, health.profile.clone()))
@@ -191,28 +263,30 @@ fn snapshot_of(nodes: &BTreeMap<NodeId, Health>, inputs: &Inputs) -> Snapshot {
         .iter()
         .any(|(id, profile)| !inputs.withheld.contains(id) && profile.is_usable());
 
-    let mut snapshot = Snapshot {
-        domains: Arc::clone(&inputs.domains),
-        candidates: Vec::new(),
-        challenges: BTreeSet::new(),
-    };
+    let mut candidates = Vec::new();
+    let mut challenges = BTreeSet::new();
     for (id, profile) in profiles {
         let is_withheld = can_withhold && inputs.withheld.contains(&id);
         let is_ready = !is_withheld && profile.is_usable();
         // A node with an old network secret must not get certificates.
         if !inputs.outdated.contains(&id) {
-            snapshot.challenges.extend(profile.challenges);
+            challenges.extend(profile.challenges);
         }
         if !profile.addresses.is_empty() {
-            snapshot.candidates.push(Candidate {
+            candidates.push(Candidate {
                 addresses: profile.addresses,
+                hosts: profile.hosts,
                 zone: profile.zone,
                 location: profile.location,
                 is_ready,
             });
         }
     }
-    snapshot
+    Snapshot {
+        domains: domains.update(&inputs.names, &candidates),
+        candidates,
+        challenges,
+    }
 }
 
 #[cfg(test)]

@@ -41,6 +41,8 @@ pub struct Profile {
     /// Whether these are only the addresses that other nodes use, and the operator has not chosen
     /// them.
     pub(crate) is_inferred: bool,
+    /// The host names of the API in its configuration.
+    pub(crate) hosts: Vec<String>,
     pub(crate) zone: Option<String>,
     pub(crate) location: Option<Location>,
     /// Why `/readyz` fails, if it does.
@@ -81,6 +83,7 @@ impl Dns {
             name: service.settings.name.clone(),
             addresses,
             is_inferred,
+            hosts: service.settings.own_names.clone(),
             zone: config.zone.clone(),
             location: config.location,
             obstacle: None,

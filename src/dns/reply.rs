@@ -5,23 +5,19 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption};
-use hickory_proto::rr::rdata::{NS, TXT};
-use hickory_proto::rr::{DNSClass, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinDecodable as _;
 use ipnet::IpNet;
 
-use crate::domain::{Domain, Entry, SHORT_TTL};
+use crate::domain::Domain;
 use crate::geography::Geography;
-use crate::records::marker;
-use crate::steering::{Candidate, Position};
+use crate::lookup::Lookup;
+use crate::steering::Candidate;
 use crate::transport::MAX_DATAGRAM;
 
 /// The largest response to a client without EDNS (RFC 1035 section 4.2.1).
 const MAX_PLAIN: u16 = 512;
-/// For how many seconds a resolver may keep a fixed record.
-const FIXED_TTL: u32 = 300;
 
 /// All that the name server knows.
 pub(crate) struct Snapshot {
@@ -35,23 +31,6 @@ pub(crate) struct Reply {
     pub(crate) message: Message,
     /// How many bytes it may have over UDP.
     pub(crate) max_bytes: usize,
-}
-
-/// What a query asks for, and for whom.
-struct Lookup<'a> {
-    snapshot: &'a Snapshot,
-    geography: Option<&'a Geography>,
-    query: &'a Query,
-    client: IpAddr,
-    /// On how many bits of the client's address the answer depends.
-    scope: u8,
-}
-
-/// The records that answer a query.
-struct RecordSet {
-    /// For how many seconds a resolver may keep them.
-    ttl: u32,
-    records: Vec<RData>,
 }
 
 /// Builds the response to a packet from `sender`. Returns `None` if the packet is not a query.
@@ -183,147 +162,31 @@ impl Reply {
     }
 }
 
-impl Lookup<'_> {
-    /// Adds the records that answer the query to `response`, and returns the response code.
-    fn answer(&mut self, response: &mut Message) -> ResponseCode {
-        let query = self.query;
-        let is_zone_transfer = matches!(query.query_type, RecordType::AXFR | RecordType::IXFR);
-        if query.query_class != DNSClass::IN || is_zone_transfer {
-            return ResponseCode::Refused;
-        }
-        let mut domains = self.snapshot.domains.iter();
-        let Some(domain) = domains.find(|domain| domain.apex.zone_of(&query.name)) else {
-            return ResponseCode::Refused;
-        };
-
-        let entry = domain.find(&query.name);
-        if let Some(entry) = entry {
-            let Some(RecordSet { ttl, records }) = self.records(domain, entry) else {
-                return ResponseCode::ServFail;
-            };
-            response.additionals = glue(domain, &records);
-            response.answers = records
-                .into_iter()
-                .map(|data| Record::from_rdata(query.name.clone(), ttl, data))
-                .collect();
-        }
-        // The SOA record says for how long a negative answer may be cached (RFC 2308).
-        if response.answers.is_empty() {
-            let soa = Record::from_rdata(domain.apex.clone(), SHORT_TTL, domain.soa.clone());
-            response.authorities.push(soa);
-        }
-
-        response.metadata.authoritative = true;
-        if entry.is_some() {
-            ResponseCode::NoError
-        } else {
-            ResponseCode::NXDomain
-        }
-    }
-
-    /// Selects the records of a name that answer the query. Returns `None` if the name leads to the
-    /// nodes and none is known, so that the resolver asks another server.
-    fn records(&mut self, domain: &Domain, entry: &Entry) -> Option<RecordSet> {
-        let kind = self.answer_type(entry);
-        if entry.is_steered && kind.is_ip_addr() {
-            return self.node_addresses(domain, kind);
-        }
-
-        let mut records: Vec<RData> = entry
-            .fixed
-            .iter()
-            .filter(|data| data.record_type() == kind)
-            .cloned()
-            .collect();
-        let mut ttl = FIXED_TTL;
-        if entry.has_challenges && kind == RecordType::TXT {
-            // Besides the pending ACME challenges, a fixed marker text shows that the name leads to
-            // these name servers.
-            let challenges = self.snapshot.challenges.iter().cloned();
-            for text in challenges.chain([marker(&domain.apex)]) {
-                if let Ok(txt) = TXT::try_from(text) {
-                    records.push(RData::TXT(txt));
-                }
-            }
-            // Challenges change with each order, so resolvers must not keep them.
-            ttl = 0;
-        }
-        Some(RecordSet { ttl, records })
-    }
-
-    /// Chooses the type of the records in the answer. That is the queried type, except for an alias
-    /// and for `ANY`.
-    fn answer_type(&self, entry: &Entry) -> RecordType {
-        if entry.has(RecordType::CNAME) {
-            return RecordType::CNAME;
-        }
-        if self.query.query_type != RecordType::ANY {
-            return self.query.query_type;
-        }
-        // For `ANY`, one type is enough (RFC 8482 section 4.1).
-        match entry.fixed.first() {
-            Some(data) => data.record_type(),
-            None if entry.has_challenges => RecordType::TXT,
-            None => RecordType::A,
-        }
-    }
-
-    /// Returns the A or AAAA records of the nodes nearest to the client, and sets the scope of the
-    /// answer. Returns `None` if no node is known.
-    fn node_addresses(&mut self, domain: &Domain, kind: RecordType) -> Option<RecordSet> {
-        let candidates = &self.snapshot.candidates;
-        if candidates.is_empty() {
-            return None;
-        }
-        let position = Position::of(self.client, &domain.networks, self.geography);
-        let wants_ipv4 = kind == RecordType::A;
-        let addresses = position.choose(candidates, wants_ipv4);
-        // An empty answer is the same for all clients.
-        self.scope = if addresses.is_empty() {
-            0
-        } else {
-            position.scope
-        };
-        Some(RecordSet {
-            ttl: SHORT_TTL,
-            records: addresses.into_iter().map(RData::from).collect(),
-        })
-    }
-}
-
-/// Returns the glue records for an answer: the addresses of those name servers in it that are
-/// within the domain.
-fn glue(domain: &Domain, answer: &[RData]) -> Vec<Record> {
-    let mut records = Vec::new();
-    for data in answer {
-        if let RData::NS(NS(server)) = data
-            && domain.apex.zone_of(server)
-            && let Some(entry) = domain.find(server)
-        {
-            for address in entry.fixed.iter().filter_map(RData::ip_addr) {
-                records.push(Record::from_rdata(
-                    server.clone(),
-                    FIXED_TTL,
-                    address.into(),
-                ));
-            }
-        }
-    }
-    records
-}
-
 #[cfg(test)]
 mod tests {
     use gossip_cdn_protocol::model::owner::dns::DomainSettings;
+    use hickory_proto::op::Query;
     use hickory_proto::rr::Name;
 
     use super::*;
+    use crate::domain::ServedBy;
 
     fn snapshot() -> Snapshot {
         let records = [
             "ns A 192.0.2.53",
             "old A 192.0.2.9",
             "a.b CNAME other.example.",
+            "alias CNAME www",
+            "*.any CNAME alias",
+            "x.empty.any TXT x",
+            "dangling CNAME nothing",
+            "loop CNAME loop",
+            "sub NS ns.sub.example.org.",
+            "ns.sub A 192.0.2.54",
+            "sub DS 1 13 200 abcd",
+            "into CNAME www.sub.example.org.",
+            "moved DNAME @",
+            "proxied A 192.0.2.8",
         ]
         .map(String::from)
         .to_vec();
@@ -342,14 +205,25 @@ mod tests {
         .map(String::from);
         let node = Candidate {
             addresses: vec![[192, 0, 2, 1].into()],
+            hosts: Vec::new(),
             zone: None,
             location: None,
             is_ready: true,
         };
-        let domains = [Domain::new("example.org", &settings, &hosts).unwrap()].into();
+        let unready_node = Candidate {
+            addresses: vec![[192, 0, 2, 2].into()],
+            hosts: vec!["two.example.org".to_owned()],
+            zone: None,
+            location: None,
+            is_ready: false,
+        };
+        let mut domain = Domain::new("example.org", &settings, &hosts).unwrap();
+        domain.steer_api("files.example.org", ServedBy::AllNodes);
+        domain.steer_api("proxied.example.org", ServedBy::AllNodes);
+        domain.steer_api("two.example.org", ServedBy::ConfiguredNodes);
         Snapshot {
-            domains,
-            candidates: vec![node],
+            domains: [domain].into(),
+            candidates: vec![node, unready_node],
             challenges: ["proof".to_owned()].into(),
         }
     }
@@ -403,6 +277,32 @@ mod tests {
                 "_acme-challenge.preview.example.org TXT",
                 "NoError proof gossip-cdn=example.org.",
             ),
+            ("alias.example.org A", "NoError www.example.org. 192.0.2.1"),
+            ("alias.example.org MX", "NoError www.example.org. SOA"),
+            ("alias.example.org CNAME", "NoError www.example.org."),
+            (
+                "a.b.any.example.org A",
+                "NoError alias.example.org. www.example.org. 192.0.2.1",
+            ),
+            ("empty.any.example.org A", "NoError SOA"),
+            ("y.empty.any.example.org A", "NXDomain SOA"),
+            (
+                "dangling.example.org A",
+                "NXDomain nothing.example.org. SOA",
+            ),
+            ("loop.example.org A", "NoError loop.example.org."),
+            ("sub.example.org NS", "NoError 192.0.2.54 NS"),
+            ("ns.sub.example.org A", "NoError 192.0.2.54 NS"),
+            (
+                "into.example.org A",
+                "NoError www.sub.example.org. 192.0.2.54 NS",
+            ),
+            ("photos.files.example.org A", "NoError 192.0.2.1"),
+            ("photos.two.example.org A", "NoError 192.0.2.2"),
+            (
+                "photos.proxied.example.org A",
+                "NoError proxied.example.org. 192.0.2.8",
+            ),
             ("example.org AXFR", "Refused"),
             ("www.example.net A", "Refused"),
             ("notexample.org A", "Refused"),
@@ -429,6 +329,24 @@ mod tests {
             assert!(
                 question.starts_with(response.queries[0].name.to_ascii().trim_end_matches('.'))
             );
+        }
+    }
+
+    #[test]
+    fn only_a_referral_is_not_authoritative() {
+        for (question, is_authoritative, types) in [
+            ("www.sub.example.org A", false, ""),
+            ("www.sub.example.org DS", false, ""),
+            ("sub.example.org DS", true, "DS"),
+            ("into.example.org A", true, "CNAME"),
+            ("old.moved.example.org A", true, "DNAME CNAME A"),
+            ("moved.example.org A", true, ""),
+        ] {
+            let response = ask(&query(question)).unwrap();
+            let answers = response.answers.iter();
+            let found = Vec::from_iter(answers.map(|record| record.record_type().to_string()));
+            assert_eq!(found.join(" "), types, "{question}");
+            assert_eq!(response.metadata.authoritative, is_authoritative);
         }
     }
 

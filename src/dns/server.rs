@@ -105,11 +105,13 @@ impl NameServer {
             http.set_ip(loopback);
         }
         let responder = Rc::new(self.responder);
-        let serving = self
-            .sockets
-            .into_iter()
-            .map(|sockets| responder.serve(sockets));
-        tokio::join!(join_all(serving), responder.dns.monitor(&service, http));
+        let serving = async {
+            // Meanwhile, queries wait in the sockets.
+            responder.dns.await_snapshot(&service).await;
+            let sockets = self.sockets.into_iter();
+            join_all(sockets.map(|sockets| responder.serve(sockets))).await
+        };
+        tokio::join!(serving, responder.dns.monitor(&service, http));
     }
 }
 

@@ -1,17 +1,25 @@
 //! Checks and changes the settings of the name servers. The caller has checked that its client is
 //! an admin of the network.
 
+use std::collections::{BTreeSet, HashSet};
+
 use gossip_cdn_protocol::NodeId;
 use gossip_cdn_protocol::model::owner::dns::DomainSettings;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
-use gossip_cdn_schema::site::dns::DomainChange;
+use gossip_cdn_schema::site::dns::{DomainChange, DomainChanged};
 use gossip_cdn_service::admin::consequences::Consent;
 use gossip_cdn_service::{Error, Service};
+use hickory_proto::rr::rdata::NS;
+use hickory_proto::rr::{Name, RData, RecordType};
 
-use crate::domain::Domain;
+use crate::domain::{Domain, default_soa, read_records};
+use crate::records::host_name;
+use crate::zone_file::{DEFAULT_TTL, FixedRecord, read_file, read_record};
 
 /// The most bytes of all domains in JSON. They are part of one record.
 const MAX_BYTES: usize = 64 << 10;
+/// The most records in one change. More would never fit into [`MAX_BYTES`], and take long to check.
+const MAX_RECORDS: usize = 5000;
 
 /// Validates the domains in these settings: each by itself, their total size, and that none is
 /// within another. An exposed node, which requires no access key and is reachable from other
@@ -26,13 +34,13 @@ pub fn check(service: &Service, settings: &OwnerSettings) -> Result<(), Error> {
     let json = serde_json::to_vec(domains).map_err(Error::internal)?;
     if json.len() > MAX_BYTES {
         return Err(invalid(format!(
-            "The settings of all domains must fit into {MAX_BYTES} bytes."
+            "The settings of all domains must fit into {MAX_BYTES} bytes, and would have {}.",
+            json.len()
         )));
     }
 
     for (name, domain) in domains {
-        Domain::new(name, domain, &[])
-            .map_err(|why| invalid(format!("The domain {name} cannot be used: {why}.")))?;
+        Domain::new(name, domain, &[]).map_err(|why| unusable(name, &why))?;
         let parent = domains
             .keys()
             .find(|other| name.ends_with(&format!(".{other}")));
@@ -52,49 +60,152 @@ pub async fn change_domain(
     consent: &Consent,
     name: &str,
     change: &DomainChange,
-) -> Result<(), Error> {
+) -> Result<DomainChanged, Error> {
+    let sites = Vec::from_iter(service.sites.by_domain().into_keys());
     let apply = |settings: &mut OwnerSettings| {
         let domain = settings.domains.entry(name.to_owned()).or_default();
-        apply_change(domain, change)?;
-        check(service, settings)
+        let changed =
+            apply_change(name, domain, change, &sites).map_err(|why| unusable(name, &why))?;
+        check(service, settings)?;
+        Ok(changed)
     };
     service.change_owner_settings(consent, apply).await
 }
 
-/// Applies a change to the settings of a domain. Fails if it removes a record or a range that does
-/// not exist.
-fn apply_change(domain: &mut DomainSettings, change: &DomainChange) -> Result<(), Error> {
+/// Applies a change to the settings of the domain `name`. Fails if the result is not valid, or if
+/// it removes a record or a range that does not exist. `sites` are the host names of all sites.
+fn apply_change(
+    name: &str,
+    domain: &mut DomainSettings,
+    change: &DomainChange,
+    sites: &[String],
+) -> Result<DomainChanged, String> {
+    let apex = host_name(name)?;
     if let Some(servers) = &change.name_servers {
         domain.name_servers.clone_from(servers);
     }
+    let mut records = read_records(&domain.records, &apex)?;
+    // Records from a setup file keep their spelling, so that the file still matches them.
+    for (record, stored) in records.iter_mut().zip(&domain.records) {
+        record.text.clone_from(stored);
+    }
+    let mut removed = domain.records.clone();
+    let mut warnings = Vec::new();
+    if let Some(file) = &change.zone_file {
+        records = read_file(file, &apex)?;
+        if records.is_empty() {
+            return Err("the zone file has no records".to_owned());
+        }
+        let is_overridden = change.name_servers.is_some();
+        warnings = take_name_servers(&mut records, &apex, domain, is_overridden)?;
+    }
+    if records.len() + change.records.len() > MAX_RECORDS {
+        return Err(format!("its records must fit into {MAX_BYTES} bytes"));
+    }
 
     for text in &change.remove {
-        let was_range = domain.networks.remove(text).is_some();
-        if !was_range && !domain.records.contains(text) {
-            return Err(invalid(format!(
-                "The domain has no record or range {text:?}. `gossip-cdn dns ls` lists them."
+        if domain.networks.remove(text).is_some() {
+            continue;
+        }
+        let unwanted = read_record(text, &apex)?;
+        if !records.iter().any(|record| record.is_same(&unwanted)) {
+            return Err(unwanted.remark("there is no such record; see `gossip-cdn dns ls`"));
+        }
+        records.retain(|record| !record.is_same(&unwanted));
+    }
+    for added in read_records(&change.records, &apex)? {
+        // A record that is added again gets the new TTL, instead of being there twice.
+        records.retain(|record| !record.is_same(&added));
+        records.push(added);
+    }
+    domain.networks.extend(change.networks.clone());
+    warnings.extend(Domain::with_records(name, domain, &records, sites)?.warnings);
+
+    // The default SOA record is not stored, so that it goes on following the name servers.
+    let soa = default_soa(&apex, &domain.name_servers[0])?;
+    records.retain(|record| record.text != soa.text);
+    domain.records = records.into_iter().map(|record| record.text).collect();
+    let kept = HashSet::<&String>::from_iter(&domain.records);
+    removed.retain(|text| !kept.contains(text));
+    Ok(DomainChanged { removed, warnings })
+}
+
+/// Moves the NS records of the domain itself from the records of a file into `domain`.
+///
+/// The export of a DNS provider names that provider's servers, to which resolvers would return. So
+/// a file never replaces other name servers. `is_overridden` says that the operator has chosen
+/// those in `domain` for this file. Returns warnings about the records that this leaves out.
+fn take_name_servers(
+    records: &mut Vec<FixedRecord>,
+    apex: &Name,
+    domain: &mut DomainSettings,
+    is_overridden: bool,
+) -> Result<Vec<String>, String> {
+    let is_own = |record: &mut FixedRecord| record.name == *apex && record.kind() == RecordType::NS;
+    let own = Vec::from_iter(records.extract_if(.., is_own));
+    let mut servers = Vec::new();
+    let mut warnings = Vec::new();
+    for record in &own {
+        let RData::NS(NS(server)) = &record.data else {
+            continue;
+        };
+        let server = server.to_lowercase().to_ascii();
+        let server = server.trim_end_matches('.').to_owned();
+        if !is_overridden {
+            host_name(&server).map_err(|why| record.remark(&why))?;
+        } else if !domain.name_servers.contains(&server) {
+            warnings.push(record.remark(&format!("--ns replaces the name server {server}")));
+        }
+        if !servers.contains(&server) {
+            servers.push(server);
+        }
+    }
+
+    if !is_overridden && let Some(first) = own.first() {
+        if domain.name_servers.is_empty() {
+            domain.name_servers = servers;
+        } else if BTreeSet::from_iter(&servers) != BTreeSet::from_iter(&domain.name_servers) {
+            return Err(first.remark(&format!(
+                "the file has other name servers than the domain; keep them with `--ns {}`, or \
+                 change them with `--ns {}`",
+                domain.name_servers.join(","),
+                servers.join(",")
             )));
         }
     }
-    domain
-        .records
-        .retain(|record| !change.remove.contains(record));
+    Ok(warnings)
+}
 
-    // A record that is added again moves to the end, instead of being there twice.
-    domain
-        .records
-        .retain(|record| !change.records.contains(record));
-    domain.records.extend(change.records.clone());
-    domain.networks.extend(change.networks.clone());
-    Ok(())
+/// Returns the zone file of a domain. It lacks the names that lead to the nodes, so that applying
+/// it changes nothing.
+pub fn zone_file_of(service: &Service, name: &str) -> Result<String, Error> {
+    let settings = service.owner_settings()?;
+    let domain = settings.domains.get(name).ok_or_else(|| no_domain(name))?;
+    write_zone_file(name, domain).map_err(|why| unusable(name, &why))
+}
+
+fn write_zone_file(name: &str, domain: &DomainSettings) -> Result<String, String> {
+    let apex = host_name(name)?;
+    let mut records = read_records(&domain.records, &apex)?;
+    let primary = domain.name_servers.first().ok_or("it has no name server")?;
+    let soa = match records.iter().position(|soa| soa.kind() == RecordType::SOA) {
+        Some(position) => records.remove(position),
+        None => default_soa(&apex, primary)?,
+    };
+
+    let mut lines = vec![format!("$ORIGIN {name}."), soa.text];
+    for server in &domain.name_servers {
+        lines.push(format!("@ {DEFAULT_TTL} NS {server}."));
+    }
+    lines.extend(records.into_iter().map(|record| record.text));
+    Ok(lines.join("\n") + "\n")
 }
 
 /// Removes a domain. The name servers then refuse all queries for it.
 pub async fn remove_domain(service: &Service, consent: &Consent, name: &str) -> Result<(), Error> {
     let apply = |settings: &mut OwnerSettings| {
         if settings.domains.remove(name).is_none() {
-            let why = format!("There is no domain {name}. `gossip-cdn dns ls` lists the domains.");
-            return Err(Error::NotFound("no-domain", why));
+            return Err(no_domain(name));
         }
         Ok(())
     };
@@ -123,6 +234,15 @@ pub async fn withhold(service: &Service, node: NodeId, is_withheld: bool) -> Res
     service
         .change_owner_settings(&Consent::by_node(), apply)
         .await
+}
+
+fn no_domain(name: &str) -> Error {
+    let why = format!("There is no domain {name}. `gossip-cdn dns ls` lists the domains.");
+    Error::NotFound("no-domain", why)
+}
+
+fn unusable(name: &str, why: &str) -> Error {
+    invalid(format!("The domain {name} cannot be used: {why}."))
 }
 
 fn invalid(why: String) -> Error {

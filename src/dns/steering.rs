@@ -3,12 +3,15 @@
 //! 1. While any node is ready, only ready nodes are in the answers. Otherwise all are, because a
 //!    visitor may reach a node that the name server does not.
 //! 2. All nodes of an answer are in the nearest zone that has one. The client's range in the
-//!    domain's table decides first, and then the distance.
+//!    domain's table decides first, and then the distance. The address family has no say, because a
+//!    client merges the answers for both families.
 //! 3. The choice is the same for all addresses within the *scope* of the answer (RFC 7871 section
 //!    7.2.1).
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use gossip_cdn_schema::site::dns::{DnsNode, DnsProblem};
 use ipnet::IpNet;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
@@ -20,6 +23,8 @@ const MAX_NODES: usize = 3;
 /// A node that may be in an answer.
 pub(crate) struct Candidate {
     pub(crate) addresses: Vec<IpAddr>,
+    /// The host names of the API in its configuration.
+    pub(crate) hosts: Vec<String>,
     pub(crate) zone: Option<String>,
     pub(crate) location: Option<Location>,
     pub(crate) is_ready: bool,
@@ -31,7 +36,7 @@ impl Candidate {
     }
 
     /// Returns the node's IPv4 addresses if `is_ipv4`, and otherwise its IPv6 addresses.
-    fn addresses_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn addresses_of_family(&self, is_ipv4: bool) -> impl Iterator<Item = IpAddr> {
         let addresses = self.addresses.iter().copied();
         addresses.filter(move |address| address.is_ipv4() == is_ipv4)
     }
@@ -88,14 +93,12 @@ impl<'a> Position<'a> {
 
     /// Chooses up to [`MAX_NODES`] of the nearest ready nodes, or all nodes if none is ready.
     /// Returns their IPv4 or IPv6 addresses, in random order.
-    pub(crate) fn choose(&self, candidates: &[Candidate], wants_ipv4: bool) -> Vec<IpAddr> {
-        let mut nodes: Vec<&Candidate> = candidates
-            .iter()
-            .filter(|node| node.addresses_of_family(wants_ipv4).next().is_some())
-            .collect();
+    pub(crate) fn choose(&self, candidates: &[&Candidate], wants_ipv4: bool) -> Vec<IpAddr> {
+        let mut nodes = candidates.to_vec();
         if candidates.iter().any(|node| node.is_ready) {
             nodes.retain(|node| node.is_ready);
             self.keep_nearest(&mut nodes, candidates);
+            nodes.retain(|node| node.addresses_of_family(wants_ipv4).next().is_some());
             nodes = nodes.sample(&mut rand::rng(), MAX_NODES).copied().collect();
         }
 
@@ -112,7 +115,7 @@ impl<'a> Position<'a> {
     /// Reduces `nodes` to those in the first of the client's zones that has any. Failing that,
     /// keeps the geographically nearest node, and those in the same place or zone. `all` also has
     /// the nodes that are not ready.
-    fn keep_nearest(&self, nodes: &mut Vec<&Candidate>, all: &[Candidate]) {
+    fn keep_nearest(&self, nodes: &mut Vec<&Candidate>, all: &[&Candidate]) {
         for zone in self.zones {
             if nodes.iter().any(|node| node.is_in_zone(zone)) {
                 nodes.retain(|node| node.is_in_zone(zone));
@@ -134,7 +137,7 @@ impl<'a> Position<'a> {
 
     /// Returns the client's location. No database knows a private address, so such a client is
     /// assumed to be where the nodes of its first zone are.
-    fn estimate_location(&self, nodes: &[Candidate]) -> Option<Location> {
+    fn estimate_location(&self, nodes: &[&Candidate]) -> Option<Location> {
         if self.location.is_some() {
             return self.location;
         }
@@ -144,6 +147,36 @@ impl<'a> Position<'a> {
             .filter(|node| node.is_in_zone(zone))
             .find_map(|node| node.location)
     }
+}
+
+/// Describes each zone whose nodes lack an address family that another zone has.
+pub(crate) fn check_families(nodes: &[DnsNode]) -> Vec<DnsProblem> {
+    let mut problems = Vec::new();
+    for (family, is_ipv4) in [("IPv4", true), ("IPv6", false)] {
+        let mut zones = BTreeSet::new();
+        let mut zones_with_family = BTreeSet::new();
+        for node in nodes.iter().filter(|node| node.left_out.is_none()) {
+            zones.extend(&node.zone);
+            let mut addresses = node.addresses.iter();
+            if addresses.any(|address| address.is_ipv4() == is_ipv4) {
+                zones_with_family.extend(&node.zone);
+            }
+        }
+        let Some(other) = zones_with_family.first() else {
+            continue;
+        };
+        for zone in zones.difference(&zones_with_family) {
+            problems.push(DnsProblem {
+                detail: format!(
+                    "the zone {other} has {family}, but clients that are sent to {zone} get no \
+                     such address"
+                ),
+                remedy: format!("give a node of {zone} an {family} address with --public-address"),
+                records: Vec::new(),
+            });
+        }
+    }
+    problems
 }
 
 /// Returns the node that is nearest to `client`, among those that have a location.
@@ -205,13 +238,14 @@ mod tests {
                 .zip(places)
                 .map(|(number, (zone, location))| Candidate {
                     addresses: vec![[192, 0, 2, number].into()],
+                    hosts: Vec::new(),
                     zone: Some(zone.to_owned()),
                     location: location.parse().ok(),
                     is_ready: !down.contains(&number),
                 }),
         );
-        let addresses =
-            Position::of(client.parse().unwrap(), &networks(), None).choose(&nodes, true);
+        let addresses = Position::of(client.parse().unwrap(), &networks(), None)
+            .choose(&Vec::from_iter(&nodes), true);
         (1..=5)
             .filter(|number| addresses.contains(&[192, 0, 2, *number].into()))
             .collect()
@@ -225,6 +259,24 @@ mod tests {
         assert_eq!(chosen("10.5.0.1", &[]), [4]);
         assert_eq!(chosen("10.5.0.1", &[4]), [5], "across the date line");
         assert_eq!(chosen("198.51.100.1", &[]).len(), MAX_NODES);
+    }
+
+    #[test]
+    fn a_far_node_does_not_get_the_clients_of_a_zone_without_ipv6() {
+        let node = |zone: &str, address: &str, is_ready| Candidate {
+            addresses: vec![address.parse().unwrap()],
+            hosts: Vec::new(),
+            zone: Some(zone.to_owned()),
+            location: None,
+            is_ready,
+        };
+        let far = node("tokyo", "2001:db8::1", true);
+        let networks = networks();
+        let position = Position::of([10, 1, 0, 1].into(), &networks, None);
+        for (is_ready, expected) in [(true, &[][..]), (false, &far.addresses)] {
+            let near = node("berlin", "192.0.2.1", is_ready);
+            assert_eq!(position.choose(&[&near, &far], false), expected);
+        }
     }
 
     #[test]

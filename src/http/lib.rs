@@ -243,6 +243,7 @@ fn mount_sites(routes: &mut Routes<'_>) {
     routes.add(admin::hosts::change_hosts);
     routes.add(admin::dns::show_dns);
     routes.add(admin::dns::check_delegation);
+    routes.add(admin::dns::show_domain);
     routes.add(admin::dns::change_domain);
     routes.add(admin::dns::remove_domain);
     routes.add(admin::dns::withhold);

@@ -54,7 +54,7 @@ use crate::disks::removal::{Reason, Removal};
 use crate::disks::shelves::remove;
 
 /// The format that this release writes. Proposal 0045 says how to change it.
-pub(super) const FORMAT: u32 = 28;
+pub(super) const FORMAT: u32 = 29;
 const FORMAT_FILE: &str = "store.json";
 
 /// Why a store does not open.

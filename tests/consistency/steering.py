@@ -277,7 +277,7 @@ def fuzz(world):
 
 
 def flood(world):
-    world.first.output("dns", "set", DOMAIN, "--record", f"*.large TXT {'x' * 1000}")
+    world.first.output("dns", "set", DOMAIN, "--record", "*.large TXT" + f' "{"x" * 250}"' * 4)
     for node in world.nodes:
         wait_until("it has the record", lambda: "xxx" in str(dig(node.host.address, f"a.large.{DOMAIN}", "TXT")), pause=0.2)
     has_ended = threading.Event()

@@ -1,13 +1,17 @@
 //! The `dns` command: the domains of the name servers, and the nodes that they name.
 
+use std::path::PathBuf;
+
 use awc::http::Method;
 use clap::{Args, Subcommand};
 use gossip_cdn_schema::keys::escaped;
-use gossip_cdn_schema::site::dns::{DnsNode, DnsResponse, DomainChange};
+use gossip_cdn_schema::site::dns::{DnsNode, DnsResponse, DomainChange, DomainChanged};
+use serde_json::json;
 
-use crate::error::Tally;
+use crate::client::collect;
+use crate::error::{CommandError, Tally};
 use crate::network::NamedMembers;
-use crate::screen::{Screen, Verbatim, header_row, table};
+use crate::screen::{Screen, Verbatim, header_row, printable, table};
 use crate::{Connection, Outcome};
 
 /// The subcommands of `dns`.
@@ -18,12 +22,18 @@ pub enum DnsCommand {
                             ns1.example.org,ns2.example.org\n         gossip-cdn dns set \
                             cdn.example.org --network 10.1.0.0/16=berlin,paris")]
     Set(SetArgs),
+    /// Replace the fixed records of a domain with those of a zone file, or add the domain
+    #[command(after_help = "Example: gossip-cdn site dns apply example.org example.org.zone")]
+    Apply(ApplyArgs),
+    /// Print the fixed records of a domain as a zone file
+    #[command(after_help = "Example: gossip-cdn site dns show example.org")]
+    Show(DomainArgs),
     /// List the domains, and which nodes are in the answers
     #[command(after_help = "Example: gossip-cdn site dns ls")]
     Ls(Connection),
     /// Remove a domain with its records
     #[command(after_help = "Example: gossip-cdn site dns rm cdn.example.org")]
-    Rm(RmArgs),
+    Rm(DomainArgs),
     /// Take a node out of the answers, for example before maintenance
     #[command(after_help = "Example: gossip-cdn site dns withhold node2")]
     Withhold(WithholdArgs),
@@ -37,24 +47,38 @@ pub struct SetArgs {
     /// Host names of the nodes with --dns, separated by commas; replaces the present ones
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     ns: Option<Vec<String>>,
-    /// Add a fixed record, such as "@ MX 10 mail.example.org"; may be given several times
+    /// Add a fixed record as in a zone file, such as "@ MX 10 mail.example.org."; may be given
+    /// several times
     #[arg(long, value_name = "RECORD")]
     record: Vec<String>,
     /// Send the clients in a range to the first of these zones that has a ready node; may be given
     /// several times
     #[arg(long, value_name = "RANGE=ZONES", value_parser = parse_network)]
     network: Vec<(String, Vec<String>)>,
-    /// Remove a fixed record as `dns ls` shows it, or a range such as 10.1.0.0/16; may be given
-    /// several times
+    /// Remove a fixed record, or a range such as 10.1.0.0/16; may be given several times
     #[arg(long, value_name = "TEXT")]
     remove: Vec<String>,
     #[command(flatten)]
     connection: Connection,
 }
 
-/// Arguments of `dns rm`.
+/// Arguments of `dns apply`.
 #[derive(Debug, Args)]
-pub struct RmArgs {
+pub struct ApplyArgs {
+    /// The domain that you delegate to the nodes
+    domain: String,
+    /// Its zone file, as BIND reads it and DNS providers export it
+    file: PathBuf,
+    /// Host names of the nodes with --dns, separated by commas; replaces those in the file
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    ns: Option<Vec<String>>,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Arguments of `dns show` and `dns rm`.
+#[derive(Debug, Args)]
+pub struct DomainArgs {
     /// The domain
     domain: String,
     #[command(flatten)]
@@ -77,6 +101,8 @@ pub struct WithholdArgs {
 pub(crate) async fn run(screen: &Screen, command: DnsCommand) -> Outcome {
     match command {
         DnsCommand::Set(arguments) => set(screen, arguments).await,
+        DnsCommand::Apply(arguments) => apply(screen, arguments).await,
+        DnsCommand::Show(arguments) => show(screen, arguments).await,
         DnsCommand::Ls(connection) => list(screen, connection).await,
         DnsCommand::Rm(arguments) => remove(arguments).await,
         DnsCommand::Withhold(arguments) => withhold(screen, arguments).await,
@@ -85,25 +111,69 @@ pub(crate) async fn run(screen: &Screen, command: DnsCommand) -> Outcome {
 
 /// Adds a domain, or changes its name servers, records and networks.
 async fn set(screen: &Screen, arguments: SetArgs) -> Outcome {
-    let name_servers = arguments
-        .ns
-        .map(|names| names.iter().map(|name| normalize(name)).collect());
     let change = DomainChange {
-        name_servers,
+        name_servers: arguments.ns.as_deref().map(normalize_all),
+        zone_file: None,
         records: arguments.record,
         networks: arguments.network.into_iter().collect(),
         remove: arguments.remove,
     };
+    store(screen, arguments.connection, &arguments.domain, &change).await
+}
 
-    let client = arguments.connection.admin().await?;
-    let path = path_of(&arguments.domain);
-    let send = || client.write(Method::PATCH, &path).send_json(&change);
-    client.persist(send).await?;
+/// Replaces the records of a domain with those of a zone file.
+async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
+    let file = &arguments.file;
+    let bytes = std::fs::read(file).map_err(|error| CommandError::of_file("read", file, &error))?;
+    let change = DomainChange {
+        name_servers: arguments.ns.as_deref().map(normalize_all),
+        // Comments may have any encoding. The node refuses a record in which this replaces a byte.
+        zone_file: Some(String::from_utf8_lossy(&bytes).into_owned()),
+        ..DomainChange::default()
+    };
+    match store(screen, arguments.connection, &arguments.domain, &change).await {
+        Err(CommandError::Failed(why)) => {
+            Err(CommandError::Failed(format!("{}: {why}", file.display())))
+        }
+        outcome => outcome,
+    }
+}
 
+/// Sends a change of a domain, and prints what it has removed and what is not served.
+async fn store(
+    screen: &Screen,
+    connection: Connection,
+    domain: &str,
+    change: &DomainChange,
+) -> Outcome {
+    let client = connection.admin().await?;
+    let path = path_of(domain);
+    let send = || client.write(Method::PATCH, &path).send_json(change);
+    let changed: DomainChanged = client.parse(&collect(client.persist(send).await?).await?)?;
+
+    for record in &changed.removed {
+        screen.note(&format!("removed: {}", printable(record)));
+    }
+    for warning in &changed.warnings {
+        screen.note(&format!("warning: {}", printable(warning)));
+    }
     screen.note(
         "the domain is stored; `gossip-cdn doctor` checks it, and prints the records to create at \
          your DNS provider",
     );
+    Ok(Tally::default())
+}
+
+/// Prints a domain as a zone file.
+async fn show(screen: &Screen, DomainArgs { domain, connection }: DomainArgs) -> Outcome {
+    let client = connection.admin().await?;
+    let send = || client.read(&path_of(&domain)).send();
+    let body = collect(client.persist(send).await?).await?;
+    let mut file = String::new();
+    for line in String::from_utf8_lossy(&body).lines() {
+        file += &(printable(line) + "\n");
+    }
+    screen.show(&json!({ "zone_file": file }), &file)?;
     Ok(Tally::default())
 }
 
@@ -120,7 +190,7 @@ async fn list(screen: &Screen, connection: Connection) -> Outcome {
     Ok(Tally::default())
 }
 
-async fn remove(RmArgs { domain, connection }: RmArgs) -> Outcome {
+async fn remove(DomainArgs { domain, connection }: DomainArgs) -> Outcome {
     let client = connection.admin().await?;
     client.perform(Method::DELETE, &path_of(&domain)).await?;
     Ok(Tally::default())
@@ -156,6 +226,10 @@ fn parse_network(text: &str) -> Result<(String, Vec<String>), &'static str> {
 /// Returns a DNS name in lowercase, without a final dot.
 fn normalize(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+fn normalize_all(names: &[String]) -> Vec<String> {
+    names.iter().map(|name| normalize(name)).collect()
 }
 
 fn path_of(domain: &str) -> String {

@@ -3,7 +3,7 @@
 use actix_web::web::{Data, Path};
 use actix_web::{FromRequest as _, HttpRequest, HttpResponse, delete, get, patch, put};
 use gossip_cdn_dns::{Dns, settings};
-use gossip_cdn_schema::site::dns::{DelegationResponse, DnsResponse, DomainChange};
+use gossip_cdn_schema::site::dns::{DelegationResponse, DnsResponse, DomainChange, DomainChanged};
 use gossip_cdn_server::endpoints::Ready;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::note;
@@ -13,7 +13,7 @@ use crate::auth;
 use crate::auth::may::{MayAdmin, MayReadNode};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-use crate::{errors, uncached_json};
+use crate::{NO_STORE, errors, uncached_json};
 
 /// Lists the domains of the name servers, and probes which nodes can be named.
 #[utoipa::path(
@@ -47,13 +47,39 @@ pub(crate) async fn check_delegation(
     Ok(uncached_json(delegation))
 }
 
+/// Returns the fixed records of a domain as a zone file.
+#[utoipa::path(
+    tag = "sites",
+    params(("name" = String, Path, description = "The domain")),
+    responses(
+        (status = 200, description = "The zone file", content_type = "text/dns"),
+        (
+            status = 404,
+            description = "There is no such domain",
+            content_type = "application/problem+json",
+        ),
+    ),
+)]
+#[get("/-/dns/domains/{name}")]
+pub(crate) async fn show_domain(
+    _may: MayReadNode,
+    name: Path<String>,
+    service: Data<Service>,
+) -> Result<HttpResponse, HttpError> {
+    let file = settings::zone_file_of(&service, &name)?;
+    Ok(HttpResponse::Ok()
+        .insert_header(NO_STORE)
+        .content_type("text/dns")
+        .body(file))
+}
+
 /// Adds or changes a domain of the name servers.
 #[utoipa::path(
     tag = "sites",
     params(("name" = String, Path, description = "The domain")),
     request_body = DomainChange,
     responses(
-        (status = 204, description = "The domain is stored"),
+        (status = 200, description = "The domain is stored", body = DomainChanged),
         (
             status = 400,
             description = "A value is not valid; nothing was changed",
@@ -66,14 +92,19 @@ pub(crate) async fn change_domain(
     _may: MayAdmin,
     request: HttpRequest,
     name: Path<String>,
-    JsonBody(change): JsonBody<DomainChange>,
+    JsonBody(mut change): JsonBody<DomainChange>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    settings::change_domain(&service, &auth::consent(&request), &name, &change).await?;
+    let consent = auth::consent(&request);
+    let changed = settings::change_domain(&service, &consent, &name, &change).await?;
+    // A whole file would make a line of the log too long.
+    if let Some(file) = &mut change.zone_file {
+        *file = format!("{} bytes", file.len());
+    }
     note(&request, |details| {
         details.change = serde_json::to_string(&change).ok()
     });
-    Ok(HttpResponse::NoContent().finish())
+    Ok(uncached_json(changed))
 }
 
 /// Removes a domain of the name servers.

@@ -13,7 +13,7 @@ use crate::is_default;
 pub struct DomainSettings {
     /// The host names in its delegation.
     pub name_servers: Vec<String>,
-    /// The domain's fixed records, each as `NAME TYPE VALUE`.
+    /// The domain's fixed records, each as in a zone file whose origin is the domain.
     #[serde(skip_serializing_if = "is_default")]
     pub records: Vec<String>,
     /// For ranges of client addresses, such as `10.1.0.0/16`, the zones that serve them, the

@@ -42,15 +42,28 @@ pub struct DnsNode {
 pub struct DomainChange {
     /// Replaces the host names of its name servers.
     pub name_servers: Option<Vec<String>>,
-    /// Fixed records to add, each as `NAME TYPE VALUE`.
+    /// The text of a zone file (RFC 1035), which replaces all fixed records. The NS records of the
+    /// domain itself become its name servers. If it has other name servers, `name_servers` must say
+    /// which to use.
+    pub zone_file: Option<String>,
+    /// Fixed records to add, each as in a zone file, such as `@ MX 10 mail.example.org.`.
     #[serde(default)]
     pub records: Vec<String>,
     /// Sets the zones that serve ranges of client addresses, the nearest first.
     #[serde(default)]
     pub networks: BTreeMap<String, Vec<String>>,
-    /// Fixed records and ranges to remove, exactly as they are listed.
+    /// Fixed records and ranges to remove. The TTL of a record is not compared.
     #[serde(default)]
     pub remove: Vec<String>,
+}
+
+/// The result of a change to a domain.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct DomainChanged {
+    /// The fixed records that it no longer has, or that have another TTL now.
+    pub removed: Vec<String>,
+    /// What is stored but not served as it is written, such as a record below a delegation.
+    pub warnings: Vec<String>,
 }
 
 /// What keeps visitors from reaching the nodes through their name servers.

@@ -156,7 +156,7 @@ fn is_needed_by(view: &View, hash: ContentHash, owner: OwnerId) -> Result<bool, 
 
 impl Snapshot {
     /// The format of the dump. Raise it when a table that the dump includes changes its layout.
-    pub const FORMAT: u32 = 20;
+    pub const FORMAT: u32 = 21;
 
     /// Returns the node whose store it shows.
     pub fn node(&self) -> NodeId {

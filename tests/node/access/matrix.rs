@@ -219,6 +219,11 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /-/dns", "", AdminsAnd("read")),
     ("GET /-/dns/delegation", "", AdminsAnd("read")),
     (
+        "GET /-/dns/domains/{name}",
+        "/-/dns/domains/cdn.example.org",
+        AdminsAnd("read"),
+    ),
+    (
         "PATCH /-/dns/domains/{name}",
         "/-/dns/domains/cdn.example.org",
         AdminsAnd(""),

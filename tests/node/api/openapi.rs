@@ -55,6 +55,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("patch", "/-/hosts"),
     ("get", "/-/dns"),
     ("get", "/-/dns/delegation"),
+    ("get", "/-/dns/domains/{name}"),
     ("patch", "/-/dns/domains/{name}"),
     ("delete", "/-/dns/domains/{name}"),
     ("put", "/-/dns/withheld/{id}"),

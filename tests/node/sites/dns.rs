@@ -92,7 +92,7 @@ fn the_answers_follow_the_zones_the_operator_and_the_health_of_the_nodes() {
             &json!({ "name_servers": ["ns1.example.org"] })
         )
         .status,
-        204
+        200
     );
     let _without_public_address = first.add_member(&["--no-vote"]);
     let mut second = first.add_member(&[
@@ -110,7 +110,7 @@ fn the_answers_follow_the_zones_the_operator_and_the_health_of_the_nodes() {
             &json!({ "networks": { "127.0.0.0/8": ["near"] } })
         )
         .status,
-        204
+        200
     );
     gives(&["192.0.2.2"]);
     for (method, expected) in [("PUT", "192.0.2.1"), ("DELETE", "192.0.2.2")] {
@@ -152,8 +152,23 @@ fn a_wrong_domain_changes_nothing_and_a_right_one_is_exported() {
         ),
         (
             "example.org",
-            json!({ "records": ["@ CNAME example.net"] }),
+            json!({ "records": ["@ CNAME example.net."] }),
             "no CNAME",
+        ),
+        (
+            "example.org",
+            json!({ "zone_file": "ns A 192.0.2.2\nns CNAME @" }),
+            "line 2: a name with a CNAME",
+        ),
+        (
+            "example.org",
+            json!({ "zone_file": "ns A 192.0.2.2\n@ NS ns.provider.example." }),
+            "line 2: the file has other name servers",
+        ),
+        (
+            "example.org",
+            json!({ "zone_file": "; nothing" }),
+            "no records",
         ),
         (
             "example.org",
@@ -170,4 +185,36 @@ fn a_wrong_domain_changes_nothing_and_a_right_one_is_exported() {
     }
     assert_eq!(node.read("/-/setup").json(), setup);
     assert!(refusal(node_command().args(["node", "--rate", "dns=5"])).contains("add --dns"));
+}
+
+#[test]
+fn a_zone_file_comes_back_and_what_is_not_served_is_reported() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let change = |change: Value| set_domain(&node, "example.org", &change).json();
+    let shown = || node.read("/-/dns/domains/example.org").text().to_owned();
+
+    let file = "$TTL 1h\n@ NS ns.example.net.\nsub NS ns.example.net.\nwww.sub A 192.0.2.1\n";
+    assert_eq!(
+        change(json!({ "zone_file": file }))["warnings"],
+        json!(["line 4: it is not served, because sub.example.org. is delegated"])
+    );
+    assert_eq!(
+        change(json!({ "remove": ["WWW.sub.example.org. IN A 192.0.2.1"] })),
+        json!({ "removed": ["www.sub 3600 A 192.0.2.1"], "warnings": [] })
+    );
+    assert_eq!(
+        shown(),
+        "$ORIGIN example.org.\n\
+         @ 300 SOA ns.example.net. hostmaster.example.org. 1 86400 7200 3600000 30\n\
+         @ 300 NS ns.example.net.\n\
+         sub 3600 NS ns.example.net.\n"
+    );
+
+    let setup = node.read("/-/setup").json();
+    assert_eq!(
+        change(json!({ "zone_file": shown() }))["removed"],
+        json!([])
+    );
+    assert_eq!(node.read("/-/setup").json(), setup);
 }

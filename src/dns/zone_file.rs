@@ -1,0 +1,298 @@
+//! Reads zone files and single records (RFC 1035 section 5; proposal 0094).
+//!
+//! A record is first written out in full: on one line, with absolute names, and with times in
+//! seconds. The crate `domain` reads that form, and the settings store it. The crate alone would
+//! refuse BIND's times such as `1h`, and take an `@` in a record's data for a label.
+//!
+//! 1. Each entry becomes a record or changes the reader's state, or else the file is refused.
+//! 2. The text of a record, read by itself, gives the same record.
+
+mod data;
+mod entries;
+#[cfg(test)]
+mod tests;
+
+use domain::base::iana::Rtype;
+use hickory_proto::rr::{Name, RData, RecordType};
+use hickory_proto::serialize::txt::parse_ttl;
+
+use self::data::{GENERIC, format_of, name_positions, parse_type};
+use self::entries::ZoneEntry;
+
+/// The TTL of a record for which none is given, in seconds.
+pub(crate) const DEFAULT_TTL: u32 = 300;
+/// The largest TTL (RFC 2181 section 8).
+const MAX_TTL: u32 = (1 << 31) - 1;
+
+/// A record that an operator has given.
+pub(crate) struct FixedRecord {
+    pub(crate) name: Name,
+    /// In seconds.
+    pub(crate) ttl: u32,
+    pub(crate) data: RData,
+    /// The record as one line of a zone file whose origin is the domain.
+    pub(crate) text: String,
+    /// Its line, if it is from a file.
+    line: Option<usize>,
+}
+
+impl FixedRecord {
+    pub(crate) fn kind(&self) -> RecordType {
+        self.data.record_type()
+    }
+
+    /// Returns whether `other` is the same record, perhaps with another TTL.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name && self.data == other.data
+    }
+
+    /// Puts the record's line, or else its text, before a remark about it.
+    pub(crate) fn remark(&self, remark: &str) -> String {
+        match self.line {
+            Some(line) => format!("line {line}: {remark}"),
+            None => format!("`{}`: {remark}", self.text),
+        }
+    }
+}
+
+/// Reads the zone file of the domain `apex`. The error names the line, and says what is wrong.
+pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, String> {
+    let entries = entries::split(text).map_err(|(line, why)| format!("line {line}: {why}"))?;
+    let mut reader = Reader::new(apex);
+    let mut records = Vec::new();
+    for entry in &entries {
+        let record = reader.read(entry);
+        records.extend(record.map_err(|why| format!("line {}: {why}", entry.line))?);
+    }
+    Ok(records)
+}
+
+/// Reads one record of the domain `apex`. The error quotes it, and says what is wrong.
+pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String> {
+    let read = || {
+        let entries = entries::split(text.trim()).map_err(|(_, why)| why)?;
+        let usage = "give one record, such as `@ MX 10 mail.example.org.`";
+        let [entry] = entries.as_slice() else {
+            return Err(usage.to_owned());
+        };
+        let mut reader = Reader::new(apex);
+        let record = reader.read(entry)?.ok_or(usage)?;
+        refuse_ambiguity(entry, &reader.origin)?;
+        Ok(FixedRecord {
+            line: None,
+            ..record
+        })
+    };
+    read().map_err(|why| format!("`{text}`: {why}"))
+}
+
+/// Refuses a single record that means something else in the forms of DNS providers, from where it
+/// may have been copied. `origin` is the domain with its final dot.
+fn refuse_ambiguity(entry: &ZoneEntry, origin: &str) -> Result<(), String> {
+    let Fields {
+        owner, kind, data, ..
+    } = Fields::of(entry)?;
+    let mut doubtful = owner.filter(|owner| repeats(owner, origin));
+    for &position in name_positions(kind, data) {
+        if let Some(name) = data.get(position)
+            && name.contains('.')
+            && !is_absolute(name)
+        {
+            doubtful = Some(name);
+        }
+    }
+    if let Some(name) = doubtful {
+        return Err(format!(
+            "without a final dot, {name} means {name}.{origin} Write that, or `{name}.`"
+        ));
+    }
+
+    // Outside quotes, spaces are not part of a text, and a semicolon ends it.
+    let is_text = format_of(kind) == Rtype::TXT && data.first().is_some_and(|word| word != GENERIC);
+    let is_bare = |word: &String| !word.contains('"');
+    let loses_spaces = is_text && data.len() > 1 && data.iter().any(is_bare);
+    let loses_end =
+        (is_text || kind == Rtype::CAA) && entry.has_comment && data.last().is_some_and(is_bare);
+    if loses_spaces || loses_end {
+        return Err("put a text with spaces or semicolons in double quotes".to_owned());
+    }
+    Ok(())
+}
+
+/// The parts of a record, as they are written.
+struct Fields<'a> {
+    owner: Option<&'a str>,
+    ttl: Option<u32>,
+    kind: Rtype,
+    data: &'a [String],
+}
+
+impl<'a> Fields<'a> {
+    fn of(entry: &'a ZoneEntry) -> Result<Self, String> {
+        let mut words = entry.words.iter();
+        let owner = if entry.is_indented {
+            None
+        } else {
+            words.next().map(String::as_str)
+        };
+        // The TTL and the class come in either order.
+        let mut ttl = None;
+        while let Some(word) = words.next() {
+            if ttl.is_none() && word.starts_with(|first: char| first.is_ascii_digit()) {
+                ttl = Some(seconds(word)?);
+            } else if !word.eq_ignore_ascii_case("IN") {
+                return Ok(Self {
+                    owner,
+                    ttl,
+                    kind: parse_type(word)?,
+                    data: words.as_slice(),
+                });
+            }
+        }
+        Err("it has no type; write NAME [TTL] [IN] TYPE DATA".to_owned())
+    }
+}
+
+/// What an entry inherits from those before it. The names are absolute.
+struct Reader<'a> {
+    apex: &'a Name,
+    origin: String,
+    last_owner: Option<String>,
+    /// The value of `$TTL`.
+    default_ttl: Option<u32>,
+    last_ttl: Option<u32>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(apex: &'a Name) -> Self {
+        Self {
+            apex,
+            origin: apex.to_ascii(),
+            last_owner: None,
+            default_ttl: None,
+            last_ttl: None,
+        }
+    }
+
+    /// Reads the next entry. Returns `None` for a directive.
+    fn read(&mut self, entry: &ZoneEntry) -> Result<Option<FixedRecord>, String> {
+        let first = entry.words[0].to_ascii_uppercase();
+        match (first.as_str(), &entry.words[1..]) {
+            ("$ORIGIN", [name]) => self.origin = self.absolute(name)?,
+            ("$TTL", [ttl]) => self.default_ttl = Some(seconds(ttl)?),
+            ("$ORIGIN" | "$TTL", _) => return Err(format!("{first} needs one value")),
+            _ if first.starts_with('$') => {
+                return Err(format!(
+                    "{first} is not supported; write its records out, as `named-compilezone` does"
+                ));
+            }
+            _ => return self.read_record(entry).map(Some),
+        }
+        Ok(None)
+    }
+
+    fn read_record(&mut self, entry: &ZoneEntry) -> Result<FixedRecord, String> {
+        let fields = Fields::of(entry)?;
+        if let Some(owner) = fields.owner {
+            self.last_owner = Some(self.absolute(owner)?);
+        }
+        let owner = self.last_owner.clone();
+        let owner = owner.ok_or("the first record needs a name, so it cannot be indented")?;
+        let data_text = self.write_out(&fields)?;
+        let (name, data) = data::read(&owner, fields.kind, &data_text)?;
+        if !self.apex.zone_of(&name) {
+            return Err(format!("{owner} is not within the domain"));
+        }
+
+        let mut ttl = fields.ttl.or(self.default_ttl).or(self.last_ttl);
+        // In a file from before RFC 2308, the last field of the SOA record is the default TTL.
+        if ttl.is_none()
+            && let RData::SOA(soa) = &data
+        {
+            self.default_ttl = Some(soa.minimum.min(MAX_TTL));
+            ttl = self.default_ttl;
+        }
+        self.last_ttl = ttl;
+        let ttl = ttl.unwrap_or(DEFAULT_TTL);
+        let owner = shorten(&owner, &self.apex.to_ascii());
+        Ok(FixedRecord {
+            name,
+            ttl,
+            data,
+            text: format!("{owner} {ttl} {} {data_text}", fields.kind),
+            line: Some(entry.line),
+        })
+    }
+
+    /// Returns the data of a record with absolute names, times in seconds, and quoted texts.
+    fn write_out(&self, fields: &Fields) -> Result<String, String> {
+        let is_generic = fields.data.first().is_some_and(|word| word == GENERIC);
+        let names = name_positions(fields.kind, fields.data);
+        let mut words = Vec::new();
+        for (position, word) in fields.data.iter().enumerate() {
+            words.push(if is_generic {
+                word.clone()
+            } else if names.contains(&position) {
+                self.absolute(word)?
+            } else if fields.kind == Rtype::SOA && position > 2 {
+                seconds(word)?.to_string()
+            } else if format_of(fields.kind) == Rtype::TXT && !word.contains('"') {
+                format!("\"{word}\"")
+            } else {
+                word.clone()
+            });
+        }
+        Ok(words.join(" "))
+    }
+
+    /// Completes a name with the origin, unless it has a final dot.
+    fn absolute(&self, name: &str) -> Result<String, String> {
+        let masked = mask_escapes(name);
+        let has_empty_label = masked.contains("..") || (name.starts_with('.') && name != ".");
+        if has_empty_label || name.contains('"') {
+            return Err(format!("{name} is not a name"));
+        }
+        Ok(if name == "@" {
+            self.origin.clone()
+        } else if is_absolute(name) {
+            name.to_owned()
+        } else {
+            // The origin may be the root, which is a single dot.
+            format!("{name}.{}", self.origin.trim_start_matches('.'))
+        })
+    }
+}
+
+/// Returns whether a name ends with a dot that is not escaped.
+fn is_absolute(name: &str) -> bool {
+    mask_escapes(name).ends_with('.')
+}
+
+/// Replaces the escaped backslashes and dots in a name, so that each remaining dot ends a label.
+fn mask_escapes(name: &str) -> String {
+    name.replace(r"\\", "_").replace(r"\.", "_")
+}
+
+/// Returns whether a relative name ends with the domain, whose name `apex` has a final dot.
+fn repeats(name: &str, apex: &str) -> bool {
+    let name = format!(".{name}.").to_ascii_lowercase();
+    name.ends_with(&format!(".{apex}"))
+}
+
+/// Makes an absolute name relative to the domain `apex`, unless that would be ambiguous.
+fn shorten(name: &str, apex: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    if name == apex {
+        return "@".to_owned();
+    }
+    match name.strip_suffix(&format!(".{apex}")) {
+        Some(relative) if relative != "@" && !repeats(relative, apex) => relative.to_owned(),
+        Some(_) | None => name,
+    }
+}
+
+/// Parses a number of seconds, or a time with BIND's units, such as `1h30m`.
+fn seconds(word: &str) -> Result<u32, String> {
+    let seconds = parse_ttl(word).ok().filter(|seconds| *seconds <= MAX_TTL);
+    seconds.ok_or_else(|| format!("{word} is not a time, such as 3600 or 1h"))
+}
