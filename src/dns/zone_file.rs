@@ -70,14 +70,18 @@ pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, Str
 /// Reads one record of the domain `apex`. The error quotes it, and says what is wrong.
 pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String> {
     let read = || {
-        let entries = entries::split(text.trim()).map_err(|(_, why)| why)?;
+        let mut entries = entries::split(text.trim()).map_err(|(_, why)| why)?;
         let usage = "give one record, such as `@ MX 10 mail.example.org.`";
-        let [entry] = entries.as_slice() else {
+        let [entry] = entries.as_mut_slice() else {
             return Err(usage.to_owned());
         };
         let mut reader = Reader::new(apex);
-        let record = reader.read(entry)?.ok_or(usage)?;
-        refuse_ambiguity(entry, &reader.origin)?;
+        if entry.words[0].starts_with('$') {
+            return Err(usage.to_owned());
+        }
+        add_final_dots(entry, &reader.origin)?;
+        let record = reader.read_record(entry)?;
+        refuse_unquoted_text(entry)?;
         Ok(FixedRecord {
             line: None,
             ..record
@@ -86,27 +90,34 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
     read().map_err(|why| format!("`{text}`: {why}"))
 }
 
-/// Refuses a single record that means something else in the forms of DNS providers, from where it
-/// may have been copied. `origin` is the domain with its final dot.
-fn refuse_ambiguity(entry: &ZoneEntry, origin: &str) -> Result<(), String> {
+/// Makes those names of a single record absolute that are full names in the forms of DNS providers,
+/// from where it may have been copied: a target with a dot, and a name that ends with the domain.
+/// `origin` is the domain with its final dot.
+fn add_final_dots(entry: &mut ZoneEntry, origin: &str) -> Result<(), String> {
     let Fields {
         owner, kind, data, ..
     } = Fields::of(entry)?;
-    let mut doubtful = owner.filter(|owner| repeats(owner, origin));
+    let mut full_names = Vec::new();
+    if owner.is_some_and(|owner| repeats(owner, origin)) {
+        full_names.push(0);
+    }
     for &position in name_positions(kind, data) {
         if let Some(name) = data.get(position)
-            && name.contains('.')
+            && mask_escapes(name).contains('.')
             && !is_absolute(name)
         {
-            doubtful = Some(name);
+            full_names.push(entry.words.len() - data.len() + position);
         }
     }
-    if let Some(name) = doubtful {
-        return Err(format!(
-            "without a final dot, {name} means {name}.{origin} Write that, or `{name}.`"
-        ));
+    for position in full_names {
+        entry.words[position].push('.');
     }
+    Ok(())
+}
 
+/// Refuses a single record whose text a provider's form would keep whole, and a zone file would not.
+fn refuse_unquoted_text(entry: &ZoneEntry) -> Result<(), String> {
+    let Fields { kind, data, .. } = Fields::of(entry)?;
     // Outside quotes, spaces are not part of a text, and a semicolon ends it.
     let is_text = format_of(kind) == Rtype::TXT && data.first().is_some_and(|word| word != GENERIC);
     let is_bare = |word: &String| !word.contains('"');

@@ -85,11 +85,23 @@ fn an_error_names_its_line() {
 }
 
 #[test]
+fn a_full_name_in_a_single_record_needs_no_final_dot() {
+    for (record, text) in [
+        ("s3 CNAME example.org", "s3 300 CNAME example.org."),
+        ("s3 CNAME www", "s3 300 CNAME www.example.org."),
+        (
+            "@ 60 IN MX 10 mail.example.net",
+            "@ 60 MX 10 mail.example.net.",
+        ),
+        ("ns1.example.org A 192.0.2.1", "ns1 300 A 192.0.2.1"),
+    ] {
+        assert_eq!(read_record(record, &apex()).unwrap().text, text);
+    }
+}
+
+#[test]
 fn a_single_record_that_a_provider_would_read_differently_is_refused() {
     for (record, why) in [
-        ("s3 CNAME example.org", "`example.org.`"),
-        ("@ MX 10 mail.example.net", "`mail.example.net.`"),
-        ("ns1.example.org A 192.0.2.1", "`ns1.example.org.`"),
         ("@ TXT v=spf1 mx -all", "quotes"),
         ("_dmarc TXT v=DMARC1;p=none", "quotes"),
         ("@ CAA 0 issue ca.example;account=1", "quotes"),
