@@ -36,7 +36,7 @@ def certify():
     new = "openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes"
     run(*new, "-subj", "/CN=authority", "-keyout", FOLDER / "authority.key", "-out", AUTHORITY)
     signed = "-CA", AUTHORITY, "-CAkey", FOLDER / "authority.key", "-addext", "basicConstraints=CA:FALSE"
-    run(*new, *signed, "-subj", "/CN=sites", "-addext", "subjectAltName=DNS:*.example.test", "-keyout", KEY, "-out", CERTIFICATE)
+    run(*new, *signed, "-subj", "/CN=sites", "-addext", "subjectAltName=DNS:*.example.test,DNS:*.team.example.test", "-keyout", KEY, "-out", CERTIFICATE)
 
 
 @functools.cache
