@@ -18,6 +18,7 @@ mod import;
 mod incarnations;
 pub mod metadata;
 mod objects;
+mod scan;
 pub mod versions;
 
 use std::collections::BTreeMap;

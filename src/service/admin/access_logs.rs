@@ -20,7 +20,7 @@ use gossip_cdn_protocol::model::object::{Acl, Object, check_place};
 use gossip_cdn_protocol::model::owner::access_log::{AccessLog, RULE_PREFIX};
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_server::write_queue::Ticket;
-use gossip_cdn_store::KeyQuery;
+use gossip_cdn_store::{KeyQuery, ListedObject};
 
 use crate::admin::consequences::{Consent, compare};
 use crate::auth::Principal;
@@ -170,20 +170,13 @@ impl Service {
     /// Adds up the sizes of the objects under `prefix`, except for the one with the key `except`.
     async fn size_of_files(&self, bucket: &str, prefix: &str, except: &str) -> Result<u64, Error> {
         let mut total = 0;
-        let mut next = Some(String::new());
-        while let Some(after) = &next {
-            let query = KeyQuery {
-                prefix,
-                after,
-                limit: PAGE,
-                ..KeyQuery::default()
-            };
-            let page = self.store.objects(self.buckets.owner, bucket, query)?;
-            let others = page.objects.iter().filter(|object| object.key != except);
-            total += others.map(|object| object.size).sum::<u64>();
-            next = page.next;
-            tokio::task::yield_now().await;
-        }
+        let add = |object: ListedObject| {
+            if object.key != except {
+                total += object.size;
+            }
+            Ok(true)
+        };
+        self.buckets.scan(bucket, prefix, add).await?;
         Ok(total)
     }
 

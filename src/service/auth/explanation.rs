@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use gossip_cdn_protocol::model::grant::identity::Subject;
+use gossip_cdn_protocol::model::grant::identity::{Identities, Subject};
 use gossip_cdn_protocol::model::grant::policy::{
     Action, ActionKind, Claim, Query, Requester, Target, Truth, decide,
 };
@@ -11,7 +11,7 @@ use gossip_cdn_protocol::model::grant::scope::Right;
 use gossip_cdn_protocol::model::object::Acl;
 use gossip_cdn_schema::access::{ExplanationResponse, Verdict};
 
-use super::authorizer::target_of;
+use super::authorizer::{Authorizer, target_of};
 use super::{Identity, Principal, Resource};
 use crate::buckets::BucketConfig;
 use crate::{Error, Service};
@@ -34,6 +34,22 @@ const TYPICAL_OF_NODE: [Action; 4] = [
     Action::Admin,
 ];
 
+impl Authorizer {
+    /// Returns `principal` as the evaluator sees it. A role stands for anybody who has it.
+    fn typical_requester<'a>(
+        &self,
+        principal: &'a Principal,
+        identities: &'a Identities,
+    ) -> Result<Requester<'a>, Error> {
+        let mut requester = self.requester(principal, identities)?;
+        if principal.subject().is_some() {
+            // An empty name is no usable value of a variable, so that might stand for anything.
+            requester.name = Some(String::new());
+        }
+        Ok(requester)
+    }
+}
+
 impl Service {
     /// Returns whether `who` may do `action` somewhere under `path`, which is `BUCKET/PREFIX`, by
     /// other grounds than a public prefix.
@@ -47,10 +63,7 @@ impl Service {
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
         let authorizer = &self.blobs.authorizer;
         let identities = authorizer.identities()?;
-        let mut requester = authorizer.requester(&principal, &identities)?;
-        if principal.subject().is_some() {
-            requester.name = Some(String::new());
-        }
+        let requester = authorizer.typical_requester(&principal, &identities)?;
         let query = Query {
             action,
             target: Target::within(action, bucket, Some(prefix).filter(|it| !it.is_empty())),
@@ -86,11 +99,7 @@ impl Service {
 
         let authorizer = &self.blobs.authorizer;
         let identities = authorizer.identities()?;
-        let mut requester = authorizer.requester(&principal, &identities)?;
-        if principal.subject().is_some() {
-            // An empty name is no usable value of a variable, so that might stand for anything.
-            requester.name = Some(String::new());
-        }
+        let requester = authorizer.typical_requester(&principal, &identities)?;
         let query = Query {
             action,
             target: target_of(action, resource),

@@ -11,14 +11,12 @@ use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_protocol::{BlobId, WallTime};
 use gossip_cdn_schema::access::audit::GrantResponse;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_store::KeyQuery;
+use gossip_cdn_store::ListedObject;
 
 use super::credentials::invitation_fact;
 use super::{Fact, Kind, Topic, identity_facts, key_fact, link_fact};
 use crate::{Error, Service};
 
-/// How many objects are examined before other requests get a turn.
-const PAGE: usize = 200;
 /// The most public files that are listed for one bucket.
 const MAX_FILES: usize = 1000;
 
@@ -174,29 +172,16 @@ impl Service {
         prefix: &str,
     ) -> Result<Vec<String>, Error> {
         let mut keys = Vec::new();
-        let mut next = Some(String::new());
-        while let Some(after) = &next
-            && keys.len() <= MAX_FILES
-        {
-            let query = KeyQuery {
-                prefix,
-                after,
-                limit: PAGE,
-                ..KeyQuery::default()
-            };
-            let page = self.store.objects(self.buckets.owner, bucket, query)?;
-            for listed in page.objects {
-                if let Some((_, payload)) = self.buckets.object(bucket, &listed.key)?
-                    && let Some(object) = payload.object()
-                    && object.acl == Some(Acl::PublicRead)
-                {
-                    keys.push(listed.key);
-                }
+        let visit = |listed: ListedObject| {
+            if let Some((_, payload)) = self.buckets.object(bucket, &listed.key)?
+                && let Some(object) = payload.object()
+                && object.acl == Some(Acl::PublicRead)
+            {
+                keys.push(listed.key);
             }
-            next = page.next;
-            tokio::task::yield_now().await;
-        }
-        keys.truncate(MAX_FILES + 1);
+            Ok(keys.len() <= MAX_FILES)
+        };
+        self.buckets.scan(bucket, prefix, visit).await?;
         Ok(keys)
     }
 
