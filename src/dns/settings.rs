@@ -98,6 +98,9 @@ fn apply_change(
         }
         let is_overridden = change.name_servers.is_some();
         warnings = take_name_servers(&mut records, &apex, domain, is_overridden)?;
+        for record in &records {
+            warnings.extend(record.doubt.as_ref().map(|doubt| record.remark(doubt)));
+        }
     }
     if records.len() + change.records.len() > MAX_RECORDS {
         return Err(format!("its records must fit into {MAX_BYTES} bytes"));
@@ -163,6 +166,10 @@ fn take_name_servers(
 
     if !is_overridden && let Some(first) = own.first() {
         if domain.name_servers.is_empty() {
+            warnings.push(first.remark(&format!(
+                "the name servers are now {}; unless these are your nodes, name those with --ns",
+                servers.join(", ")
+            )));
             domain.name_servers = servers;
         } else if BTreeSet::from_iter(&servers) != BTreeSet::from_iter(&domain.name_servers) {
             return Err(first.remark(&format!(
@@ -242,7 +249,9 @@ fn no_domain(name: &str) -> Error {
 }
 
 fn unusable(name: &str, why: &str) -> Error {
-    invalid(format!("The domain {name} cannot be used: {why}."))
+    invalid(format!(
+        "These settings of the domain {name} cannot be used: {why}."
+    ))
 }
 
 fn invalid(why: String) -> Error {

@@ -12,6 +12,8 @@ mod entries;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use domain::base::iana::Rtype;
 use hickory_proto::rr::{Name, RData, RecordType};
 use hickory_proto::serialize::txt::parse_ttl;
@@ -34,6 +36,8 @@ pub(crate) struct FixedRecord {
     pub(crate) text: String,
     /// Its line, if it is from a file.
     line: Option<usize>,
+    /// Why its author has probably meant something else, if it is from a file.
+    pub(crate) doubt: Option<String>,
 }
 
 impl FixedRecord {
@@ -60,9 +64,28 @@ pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, Str
     let entries = entries::split(text).map_err(|(line, why)| format!("line {line}: {why}"))?;
     let mut reader = Reader::new(apex);
     let mut records = Vec::new();
+    // The positions of records with a relative name that looks like a full one, and that name.
+    let mut doubtful = Vec::new();
     for entry in &entries {
-        let record = reader.read(entry);
-        records.extend(record.map_err(|why| format!("line {}: {why}", entry.line))?);
+        let at_line = |why| format!("line {}: {why}", entry.line);
+        let Some(mut record) = reader.read(entry).map_err(at_line)? else {
+            continue;
+        };
+        record.doubt = refuse_unquoted_text(entry).err();
+        for position in full_names_without_dot(entry, &reader.origin)? {
+            let name = reader.absolute(&entry.words[position])?;
+            doubtful.push((records.len(), name.to_ascii_lowercase()));
+        }
+        records.push(record);
+    }
+
+    let apex = apex.to_ascii();
+    let names = BTreeSet::from_iter(records.iter().map(|it| it.name.to_lowercase().to_ascii()));
+    for (index, name) in doubtful {
+        if !names.contains(&name) || name.ends_with(&format!("{apex}{apex}")) {
+            let doubt = format!("it has the name {name} Does that lack a final dot?");
+            records[index].doubt = Some(doubt);
+        }
     }
     Ok(records)
 }
@@ -79,7 +102,9 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
         if entry.words[0].starts_with('$') {
             return Err(usage.to_owned());
         }
-        add_final_dots(entry, &reader.origin)?;
+        for position in full_names_without_dot(entry, &reader.origin)? {
+            entry.words[position].push('.');
+        }
         let record = reader.read_record(entry)?;
         refuse_unquoted_text(entry)?;
         Ok(FixedRecord {
@@ -90,10 +115,10 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
     read().map_err(|why| format!("`{text}`: {why}"))
 }
 
-/// Makes those names of a single record absolute that are full names in the forms of DNS providers,
-/// from where it may have been copied: a target with a dot, and a name that ends with the domain.
-/// `origin` is the domain with its final dot.
-fn add_final_dots(entry: &mut ZoneEntry, origin: &str) -> Result<(), String> {
+/// Returns the positions of the words that are relative names in a zone file, but full names in the
+/// forms of DNS providers: a target with a dot, and a name that ends with the domain. `origin` is
+/// the domain with its final dot.
+fn full_names_without_dot(entry: &ZoneEntry, origin: &str) -> Result<Vec<usize>, String> {
     let Fields {
         owner, kind, data, ..
     } = Fields::of(entry)?;
@@ -109,13 +134,10 @@ fn add_final_dots(entry: &mut ZoneEntry, origin: &str) -> Result<(), String> {
             full_names.push(entry.words.len() - data.len() + position);
         }
     }
-    for position in full_names {
-        entry.words[position].push('.');
-    }
-    Ok(())
+    Ok(full_names)
 }
 
-/// Refuses a single record whose text a provider's form would keep whole, and a zone file would not.
+/// Refuses a record whose text a provider's form would keep whole, unlike a zone file.
 fn refuse_unquoted_text(entry: &ZoneEntry) -> Result<(), String> {
     let Fields { kind, data, .. } = Fields::of(entry)?;
     // Outside quotes, spaces are not part of a text, and a semicolon ends it.
@@ -232,6 +254,7 @@ impl<'a> Reader<'a> {
             data,
             text: format!("{owner} {ttl} {} {data_text}", fields.kind),
             line: Some(entry.line),
+            doubt: None,
         })
     }
 

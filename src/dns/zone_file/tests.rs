@@ -85,6 +85,21 @@ fn an_error_names_its_line() {
 }
 
 #[test]
+fn a_file_that_probably_lacks_a_final_dot_or_quotes_gets_a_warning() {
+    for (entry, is_doubted) in [
+        ("@ MX 10 mail.example.org", true),
+        ("blog CNAME me.example.net", true),
+        ("www.example.org A 192.0.2.1", true),
+        ("@ TXT v=spf1 mx -all", true),
+        ("blog CNAME web.lan", false),
+        ("blog CNAME me.example.net.", false),
+    ] {
+        let records = read_file(&format!("{entry}\nweb.lan A 192.0.2.1"), &apex()).unwrap();
+        assert_eq!(records[0].doubt.is_some(), is_doubted, "{entry}");
+    }
+}
+
+#[test]
 fn a_full_name_in_a_single_record_needs_no_final_dot() {
     for (record, text) in [
         ("s3 CNAME example.org", "s3 300 CNAME example.org."),

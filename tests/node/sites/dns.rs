@@ -197,7 +197,11 @@ fn a_zone_file_comes_back_and_what_is_not_served_is_reported() {
     let file = "$TTL 1h\n@ NS ns.example.net.\nsub NS ns.example.net.\nwww.sub A 192.0.2.1\n";
     assert_eq!(
         change(json!({ "zone_file": file }))["warnings"],
-        json!(["line 4: it is not served, because sub.example.org. is delegated"])
+        json!([
+            "line 2: the name servers are now ns.example.net; unless these are your nodes, name \
+             those with --ns",
+            "line 4: it is not served, because sub.example.org. is delegated"
+        ])
     );
     assert_eq!(
         change(json!({ "remove": ["WWW.sub.example.org. IN A 192.0.2.1"] })),
