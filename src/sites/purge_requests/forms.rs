@@ -60,17 +60,27 @@ pub(super) fn extent_of(request: &HttpRequest) -> Result<Extent<'_>, Problem> {
         Some(target) if target.as_str().starts_with('/') => target.as_str(),
         Some(_) | None => return Err(unsupported("a target without a path")),
     };
+    // People write a folder in the way of a shell.
+    if let Some(folder) = target.strip_suffix('*')
+        && folder.ends_with('/')
+        && !folder.contains(OPERATORS)
+    {
+        return Ok(Extent::Below(folder));
+    }
     // No URL has a backslash, but the patterns that come without a header do.
+    let has_wildcard_end = target.ends_with("/.*") || target.ends_with("/*");
     let is_pattern = asks_for_pattern(headers)?
         || target.contains('\\')
-        || (target.ends_with("/.*") && !target.contains('?'));
+        || (has_wildcard_end && !target.contains('?'));
     if !is_pattern {
         return Ok(Extent::Url(target));
     }
 
     let beginning = target.strip_suffix(".*").unwrap_or(target);
     match beginning.rfind('/') {
-        Some(slash) if !beginning.contains(OPERATORS) => Ok(Extent::Below(&beginning[..=slash])),
+        Some(slash) if !beginning.contains(OPERATORS) => {
+            Ok(Extent::Below(beginning.split_at(slash + 1).0))
+        }
         Some(_) | None => Err(unsupported("this regular expression")),
     }
 }
@@ -144,6 +154,7 @@ mod tests {
             ("/a/", ("x-purge-method", "default"), Extent::Url("/a/")),
             ("/a/", (TRACING_TAGS, "b"), Extent::Url("/a/")),
             ("/.*", NONE, Extent::Below("/")),
+            ("/a/*", NONE, Extent::Below("/a/")),
             ("/i.php/a/.*", REGEX, Extent::Below("/i.php/a/")),
             ("/a/b.*", REGEX, Extent::Below("/a/")),
             ("/a/", ("X-VC-Purge-Method", "Regex"), Extent::Below("/a/")),

@@ -20,7 +20,7 @@ fn purged_by(origin: &Origin, addresses: &str) -> String {
 fn ask(authority: &str, method_and_target: &str, lines: &str) -> (u16, String) {
     let request = format!("{method_and_target} HTTP/1.1\r\n{lines}\r\nconnection: close\r\n\r\n");
     let answer = send_raw(authority, request.as_bytes());
-    (answer[9..12].parse().unwrap(), answer)
+    (answer.split(' ').nth(1).unwrap().parse().unwrap(), answer)
 }
 
 #[test]

@@ -369,7 +369,7 @@ fn three_nodes_share_one_certificate_for_each_name_and_renew_it_while_one_is_dow
     );
     // A purge gets its verdict instead, because applications follow no redirect.
     let host = [("host", names[0])];
-    let answer = gossip_cdn_cluster::send("PURGE", &nodes[1].url("/a"), &host, None);
+    let answer = send("PURGE", &nodes[1].url("/a"), &host, None);
     assert!(answer.problem(403).contains("purge_from"));
     nodes.remove(0);
     wait_for(&nodes, 4);
