@@ -164,8 +164,8 @@ async fn serve_undeclared_name(
     let is_s3 = s3::is_s3(request.request());
     if service.sites.has_hosted() {
         let why = format!(
-            "Neither a site nor the API has the host name {name:.253}. An admin can give it to \
-             the API with `gossip-cdn host add`."
+            "Neither a site nor the API has the host name {name:.253}. `gossip-cdn site ls` \
+             lists the names of sites, and `gossip-cdn host add` gives one to the API."
         );
         return Ok(if is_s3 {
             request.into_response(s3::misdirected(&why))

@@ -142,6 +142,8 @@ impl Sites {
             explanation.response.source = format!("the bucket {}", name.record.name);
             if explanation.checks.opens_private_file() {
                 explanation.response.source += ", even if the file is private";
+            } else if explanation.checks.is_restricted() && explanation.response.refusal.is_none() {
+                explanation.response.source += "; a private file needs `private_files = true`";
             }
         } else {
             self.explain_release(service, explanation, &decision, &asked, path)
@@ -218,8 +220,8 @@ impl Sites {
 }
 
 impl Explanation<'_> {
-    /// Adds a line for each restriction that the site's rules and `release_passwords` put on `path`,
-    /// and checks them, unless a guard has already refused the request.
+    /// Adds a line for each restriction that the site's rules and `release_passwords` put on
+    /// `path`, and checks them, unless a guard has already refused the request.
     async fn add_guards(
         &mut self,
         path: &Spellings,

@@ -27,10 +27,17 @@ fn describe_parse_error(text: &str, error: &toml::de::Error) -> String {
     let line = text.lines().nth(number - 1).unwrap_or_default();
     let message = if line.trim_start().starts_with("password") {
         r#"write password = ["USER:PASSWORD"] in a rule"#
+    } else if is_setting_of_site(line) && error.message().starts_with("unknown field") {
+        "this is a setting of the whole site; move it above the first line in brackets"
     } else {
         error.message()
     };
     format!("line {number}: {message}")
+}
+
+/// Returns whether a line would be valid at the top of a site file.
+fn is_setting_of_site(line: &str) -> bool {
+    toml::from_str::<SiteSettings>(line).is_ok_and(|site| site != SiteSettings::default())
 }
 
 /// Returns the number, counted from 1, of the line that contains the byte at `offset`.
@@ -89,6 +96,7 @@ mod tests {
     fn a_wrong_setting_is_named_with_its_line() {
         for (line, why) in [
             ("orign = 'app'", "unknown field"),
+            ("purge_from = ['10.0.0.5']", "whole site"),
             ("origin = 'other'", "no origin"),
             ("lifetime = 'soon'", "duration"),
             ("lifetime = 600", "string"),

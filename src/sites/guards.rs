@@ -123,6 +123,28 @@ impl ExactPattern {
     }
 }
 
+/// Fails if a site has a signer or a login server that no rule names. Its owner would believe that
+/// something is protected.
+pub(crate) fn refuse_unused_judges(site: &SiteSettings) -> Result<(), SiteError> {
+    for name in site.signers.keys() {
+        let mut lists = site.rules.iter().filter_map(|rule| rule.signed_by.as_ref());
+        if !lists.any(|names| names.contains(name)) {
+            return Err(SiteError {
+                place: vec!["signers".to_owned(), name.clone()],
+                why: format!(r#"it protects nothing; give a rule signed_by = ["{name}"]"#),
+            });
+        }
+    }
+    for (name, origin) in &site.origins {
+        let mut asked = site.rules.iter().map(|rule| rule.forward_auth.as_ref());
+        if origin.check.is_some() && !asked.any(|asked| asked == Some(name)) {
+            let why = format!(r#"it protects nothing; give a rule forward_auth = "{name}""#);
+            return Err(SiteError::new("check", why).within("origins", name));
+        }
+    }
+    Ok(())
+}
+
 /// Parses the `private_files` setting of a rule.
 fn parse_private_files(
     rule: &SiteRule,
@@ -153,7 +175,9 @@ fn check_signed_by(names: &[String], site: &SiteSettings) -> Result<(), SiteErro
     match names.iter().find(|name| !site.signers.contains_key(*name)) {
         Some(name) => Err(SiteError::new(
             "signed_by",
-            format!("the site has no signer {name:.64}; add its public key to [signers]"),
+            format!(
+                "the site has no signer {name:.64}; add its key to [signers], or remove it here"
+            ),
         )),
         None => Ok(()),
     }

@@ -186,7 +186,7 @@ impl<F: Files> Visit<'_, F> {
         if checks.is_guarded {
             reuse::forbid(self.request);
         }
-        if checks.is_restricted {
+        if checks.is_restricted() {
             make_private(headers);
         }
         if is_from_login {

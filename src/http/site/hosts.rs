@@ -5,7 +5,7 @@
 //!    it.
 //! 2. Before a path of a plain bucket gets anything but its own file, the node passes a read
 //!    barrier and looks again.
-//! 3. A file of a plain bucket goes out only after its own guards have agreed, whatever has led to it.
+//! 3. A file of a plain bucket goes out only after its guards have agreed, whatever has led to it.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use gossip_cdn_schema::site::{Rules, Series};
 use gossip_cdn_server::content_policy::ContentPolicy;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::{note, reuse, sender_of};
-use gossip_cdn_service::auth::{Exposure, Principal, Resource, Shared};
+use gossip_cdn_service::auth::{Denial, Exposure, Principal, Resource, Shared};
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::sites::SiteName;
 use gossip_cdn_service::{Error, Service};
@@ -165,6 +165,11 @@ impl Files for SiteBucket<'_> {
                     checks.check_file(&key, &routed.route, &[]).await?;
                 }
                 self.send_plain(&routed).await
+            }
+            // The visitor has passed the guards, and no key would be asked of them.
+            Err(Error::Denied(Denial::NoKey)) if checks.is_restricted() => {
+                let why = "This file is private, and no rule of the site opens it.";
+                return Err(Problem::new(StatusCode::FORBIDDEN, "private-file", why).into());
             }
             Err(error) => Err(error),
         };

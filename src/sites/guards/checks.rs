@@ -91,9 +91,8 @@ pub struct Checks<'a> {
     pub(crate) new_cookies: Vec<HeaderValue>,
     /// Whether any guard applies.
     pub(crate) is_guarded: bool,
-    /// Whether a guard other than a rate limit applies, so that no other cache may store the
-    /// response.
-    pub(crate) is_restricted: bool,
+    /// Whether no other cache may store the response, because only some visitors get it.
+    is_restricted: bool,
     /// Whether a signature or a login server has judged a path.
     has_judged_path: bool,
     pub(super) has_password: bool,
@@ -359,6 +358,11 @@ impl<'a> Checks<'a> {
             .iter()
             .map(|prefix| prefix.to_lowercase())
             .any(|prefix| prefix.starts_with(&folder) || folder.starts_with(&prefix))
+    }
+
+    /// Returns whether a guard other than a rate limit applies.
+    pub fn is_restricted(&self) -> bool {
+        self.is_restricted
     }
 
     /// Returns whether `Authorization` has a password of the site, and so no access key.

@@ -74,7 +74,7 @@ impl Checks<'_> {
         };
         match response.status().as_u16() {
             200..300 => Ok(headers_of_consent(response).await),
-            300..500 => Err(Refusal::Login(response)),
+            300..500 => Err(Refusal::Login(Box::new(response))),
             status => Err(no_verdict(&format!("status {status}"))),
         }
     }

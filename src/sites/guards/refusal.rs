@@ -31,7 +31,7 @@ pub(crate) enum Refusal {
     Signature(SignatureError),
     Password,
     /// The login server has not agreed, and the visitor gets its response.
-    Login(HttpResponse),
+    Login(Box<HttpResponse>),
     /// The login server has given no verdict, for this reason.
     NoVerdict(String),
 }
@@ -63,7 +63,7 @@ impl Refusal {
     /// Returns the response for the visitor.
     pub(crate) fn into_response(self) -> HttpResponse {
         let problem = match self {
-            Self::Login(response) => return response,
+            Self::Login(response) => return *response,
             Self::AmbiguousPath => Problem::new(
                 StatusCode::BAD_REQUEST,
                 "bad-path",

@@ -332,7 +332,9 @@ fn a_wrong_login_server_is_refused_with_its_line() {
     let node = Node::locked();
     let start = "[origins.a]\nurls = ['http://a.test']\ncheck = '/'\nown_paths = ['/a/*']\n\
                  request_headers.X_Set = '1'\n[origins.b]\nurls = ['http://b.test']\n";
+    let end = "[[rules]]\npath = '/*'\nforward_auth = 'a'";
     for (lines, why) in [
+        ("\ncheck = '/'", "protects nothing"),
         ("\ncheck = 'verify'", "expected the path"),
         ("\nown_cookies = ['a']", "only a login server"),
         ("check = '/'\nown_cookies = ['a b']", "names of cookies"),
@@ -351,7 +353,7 @@ fn a_wrong_login_server_is_refused_with_its_line() {
         ("[[rules]]\nforward_auth = 'c'\npath = '/'", "no origin"),
     ] {
         let error = node
-            .put_site("www", &format!("{start}{lines}"))
+            .put_site("www", &format!("{start}{lines}\n{end}"))
             .problem(400);
         assert!(
             error.contains("line 9: ") && error.contains(why),

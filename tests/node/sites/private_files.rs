@@ -73,11 +73,11 @@ fn a_visitor_who_has_passed_gets_only_the_object_that_the_path_names() {
         ("/films/missing", 404),
         ("/films/b", 404),
         ("/films/c", 404),
-        ("/films/c/", 401),
-        ("/films/", 401),
+        ("/films/c/", 403),
+        ("/films/", 403),
         ("/films/?zip", 400),
-        ("/Films/a", 401),
-        ("/films", 401),
+        ("/Films/a", 403),
+        ("/films", 403),
         ("/other", 401),
     ] {
         assert_eq!(signed(&node, path).status, status, "{path}");
@@ -105,7 +105,7 @@ fn no_earlier_version_and_no_file_of_a_release_is_opened() {
     assert_eq!(signed(&node, &path).text(), "second");
     node.ask(ROOT, "DELETE", "/www/a");
     assert_eq!(signed(&node, &path).status, 404);
-    assert_eq!(signed(&node, "/-/files/a").status, 401);
+    assert_eq!(signed(&node, "/-/files/a").status, 403);
 }
 
 #[test]
@@ -124,14 +124,14 @@ fn a_deny_wins_over_private_files() {
     let answer = node.ask_with(ROOT, "PUT", route, &headers, Some(policy.as_bytes()));
     assert_eq!(answer.status, 204);
     let statuses = ["/films/a", "/films/banned"].map(|path| signed(&node, path).status);
-    assert_eq!(statuses, [200, 401]);
+    assert_eq!(statuses, [200, 403]);
 }
 
 #[test]
 fn a_password_opens_private_files_and_is_not_taken_for_a_key() {
     let _world = virtual_time();
     let rule = "{ path = '/team/*', password = ['team:hunter2'], private_files = true }";
-    let node = node_with(rule, &["team/a", "other"]);
+    let node = node_with(&format!("{FILMS}, {rule}"), &["team/a", "other"]);
     let login = [("authorization", "Basic dGVhbTpodW50ZXIy")];
     for _ in 0..30 {
         assert_eq!(visit_with(&node, "/team/a", &login).text(), "team/a");

@@ -30,7 +30,8 @@ e5MAPoilQtbfsWvbRQIDAQAB
 fn films(origin: &Origin) -> String {
     format!(
         "signers.shop = '''{PUBLIC_KEY}'''\nsigners.other = '''{OTHER_PUBLIC_KEY}'''\n{}\
-         [[rules]]\npath = '/films/*'\nsigned_by = ['shop']\n",
+         [[rules]]\npath = '/films/*'\nsigned_by = ['shop']\n\
+         [[rules]]\npath = '/other/*'\nsigned_by = ['other', 'shop']\n",
         origin.site()
     )
 }
@@ -226,6 +227,12 @@ fn a_wrong_signer_is_refused_with_its_line() {
         let error = node.put_site("www", &file).problem(400);
         assert!(error.contains("line 2") && error.contains(why), "{error}");
     }
+    let unused = node.put_site("www", &format!("signers.shop = '''{PUBLIC_KEY}'''"));
+    assert!(
+        unused
+            .problem(400)
+            .contains("line 1: shop: it protects nothing")
+    );
     for names in ["[]", "['shop']"] {
         let file = format!("[[rules]]\npath = '/*'\nsigned_by = {names}");
         assert!(

@@ -50,8 +50,8 @@ pub(crate) fn parse_signers(site: &SiteSettings) -> Result<Signers, SiteError> {
 
 impl PublicKey {
     fn parse(pem: &str) -> Result<Self, &'static str> {
-        const EXPECTED: &str = "expected the text of one RSA key that begins with -----BEGIN PUBLIC \
-                                KEY-----, as `openssl pkey -pubout` prints it";
+        const EXPECTED: &str = "expected the text of one RSA key that begins with \
+                                -----BEGIN PUBLIC KEY-----, as `openssl pkey -pubout` prints it";
         if pem.contains("PRIVATE KEY") {
             return Err(
                 "this is a private key; nodes need only what `openssl pkey -pubout` prints",

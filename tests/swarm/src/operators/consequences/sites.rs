@@ -63,23 +63,29 @@ impl Site {
         let mut domains = self.hosts().to_vec();
         let redirects = Vec::from_iter(domains.pop_if(|_| actor.chance(15)));
         let mut settings = json!({"domains": domains, "redirect_from": redirects});
-        let key = if actor.chance(85) {
-            PUBLIC_KEY
-        } else {
-            OTHER_PUBLIC_KEY
-        };
-        settings["signers"] = json!({"shop": key, "other": OTHER_PUBLIC_KEY});
         let mut rules = self.rules.clone();
         if let Some(url) = &self.origin {
-            // At times, the login server is asked at a path that admits everybody.
-            let check = if actor.chance(85) { "/check" } else { "/" };
-            settings["origins"] = json!({
-                "app": {"urls": [url]},
-                "login": {"urls": [url], "check": check},
-            });
+            settings["origins"] = json!({"app": {"urls": [url]}});
             rules.insert(0, json!({"path": "/*", "origin": "app"}));
         } else {
             settings["files"] = json!("bucket");
+        }
+        // At times, the signer has another key, and the login server admits everybody.
+        let is_usual = actor.chance(85);
+        for rule in &rules {
+            if let Some(name) = rule["signed_by"][0].as_str() {
+                let is_known = is_usual && name == "shop";
+                let key = if is_known {
+                    PUBLIC_KEY
+                } else {
+                    OTHER_PUBLIC_KEY
+                };
+                settings["signers"][name] = json!(key);
+            }
+            if rule["forward_auth"].is_string() {
+                let check = if is_usual { "/check" } else { "/" };
+                settings["origins"]["login"] = json!({"urls": [self.origin], "check": check});
+            }
         }
         settings["rules"] = json!(rules);
         settings
