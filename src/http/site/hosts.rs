@@ -161,6 +161,13 @@ impl Files for SiteBucket<'_> {
     async fn plain(&self, checks: &mut Checks<'_>) -> Result<HttpResponse, Rejection> {
         let result = match self.route_plain(checks).await {
             Ok(routed) => {
+                // A shared link, or the id of a version, may lead to this file without a route.
+                let own = &routed.path.key;
+                if routed.route == Route::NotFound && !is_folder(own) {
+                    checks
+                        .check_file(own, &Route::File(own.clone()), &[])
+                        .await?;
+                }
                 if let Some(key) = self.file_of(&routed) {
                     checks.check_file(&key, &routed.route, &[]).await?;
                 }

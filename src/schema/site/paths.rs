@@ -65,6 +65,13 @@ impl Glob {
         }
     }
 
+    /// Returns the text with which the [folded](folded_key) keys of all files begin that the
+    /// pattern matches, except a file with the name of the pattern's folder.
+    pub fn key_prefix(&self) -> &str {
+        let before_star = self.pattern.split('*').next().unwrap_or_default();
+        before_star.trim_start_matches('/')
+    }
+
     /// Returns whether the pattern matches the usual reading of `path`.
     pub fn matches(&self, path: &Spellings) -> bool {
         self.matches_text(&path.plain)
@@ -101,12 +108,9 @@ impl Spellings {
     pub fn of_request(path: &str) -> Option<Self> {
         let decoded_once = decode(path);
         let fully_decoded = decode_repeatedly(&decoded_once);
-        let leads_up = fully_decoded
-            .split(['/', '\\'])
-            .any(|segment| without_parameters(segment).trim() == "..");
         let is_still_encoded =
             fully_decoded.contains('%') && decode(&fully_decoded) != fully_decoded;
-        if !path.starts_with('/') || leads_up || is_still_encoded {
+        if !path.starts_with('/') || leads_up(&fully_decoded) || is_still_encoded {
             return None;
         }
 
@@ -118,6 +122,14 @@ impl Spellings {
                 let decoded = decode_repeatedly(&fold_case(&stripped));
                 loose.push(normalize_loosely(&decoded));
             }
+        }
+        if fully_decoded.contains(char::is_control) {
+            // A server may also leave such characters out, instead of ending a segment at them.
+            let printable = fully_decoded.replace(char::is_control, "");
+            if leads_up(&printable) {
+                return None;
+            }
+            loose.push(normalize_loosely(&printable));
         }
         let scripts: Vec<String> = loose
             .iter()
@@ -155,6 +167,22 @@ impl Spellings {
             loose: vec![normalize_loosely(&lowercase)],
         }
     }
+}
+
+/// Returns a key, or the prefix of one, as a pattern reads it: in lowercase, and without empty
+/// segments and `.`.
+pub fn folded_key(key: &str) -> String {
+    let mut folded = join_segments(fold_case(key).split('/'));
+    if key.ends_with('/') {
+        folded.push('/');
+    }
+    folded.trim_start_matches('/').to_owned()
+}
+
+/// Returns whether some server may read a segment of a decoded path as `..`.
+fn leads_up(path: &str) -> bool {
+    let mut segments = path.split(['/', '\\']);
+    segments.any(|segment| without_parameters(segment).trim() == "..")
 }
 
 /// Returns the path of the script that a server would run for `path`, such as `/a.php` for
@@ -283,6 +311,7 @@ mod tests {
             "/admin;a=b/x",
             "/admin%5cx",
             "/admin./x",
+            "/ad%07min/x",
         ] {
             assert!(may_match("/admin/*", path), "{path}");
         }
@@ -318,6 +347,7 @@ mod tests {
             "/a%2f..",
             "/a%5c..",
             "/..;/",
+            "/.%07./",
             "/%252e%252e/a",
             "/%252525252561",
         ] {

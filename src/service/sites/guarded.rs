@@ -5,8 +5,8 @@
 
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::site::{FileSource, SiteRule, SiteSettings};
-use gossip_cdn_protocol::model::grant::policy::Truth;
-use percent_encoding::percent_decode_str;
+use gossip_cdn_schema::site::paths::{Glob, folded_key};
+use gossip_cdn_store::ListedObject;
 
 use crate::encryption::Encryption;
 use crate::{Error, Service};
@@ -19,8 +19,16 @@ pub fn restricts_access(rule: &SiteRule) -> bool {
         || rule.forward_auth.is_some()
 }
 
-/// Returns the prefixes of the keys that the guards of `site` may cover, if it serves its bucket.
-pub fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
+/// Returns whether a guard of `site` may cover an object of its bucket under `prefix`.
+pub fn guards_part_of(site: &SiteSettings, prefix: &str) -> bool {
+    let prefix = folded_key(prefix);
+    let overlaps = |guarded: &String| guarded.starts_with(&prefix) || prefix.starts_with(guarded);
+    guarded_prefixes(site).iter().any(overlaps)
+}
+
+/// Returns the beginnings of the [folded](folded_key) keys that the guards of `site` may cover, if
+/// it serves its bucket.
+fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
     let mut prefixes = Vec::new();
     if site.files != FileSource::Bucket {
         return prefixes;
@@ -29,22 +37,11 @@ pub fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
     for rule in site.rules.iter().rev() {
         let has_server = (rule.origin.as_ref()).is_some_and(|it| site.origins.contains_key(it));
         if restricts_access(rule) && (!has_server || may_return_to_files) {
-            prefixes.push(fixed_prefix(&rule.path));
+            prefixes.push(Glob::new(&rule.path).key_prefix().to_owned());
         }
         may_return_to_files |= rule.origin.is_some() && !has_server;
     }
     prefixes
-}
-
-/// Returns the text with which all keys begin that the pattern of a rule matches.
-fn fixed_prefix(pattern: &str) -> String {
-    let decoded = percent_decode_str(pattern).decode_utf8_lossy();
-    let before_star = decoded.split('*').next().unwrap_or_default();
-    let fixed = match before_star.split_once("/:") {
-        Some((before_placeholder, _)) => &format!("{before_placeholder}/"),
-        None => before_star,
-    };
-    fixed.trim_start_matches('/').to_owned()
 }
 
 fn public_under_guard(bucket: &str, path: &str) -> Error {
@@ -64,7 +61,11 @@ impl Encryption {
         before: &BucketConfig,
         after: &BucketConfig,
     ) -> Result<(), Error> {
-        let known = self.guarded_and_public(name, before);
+        // Concurrent changes may have led to such settings, and must not block all further ones.
+        let mut known = Vec::new();
+        if before.site == after.site {
+            known = self.guarded_and_public(name, before);
+        }
         for prefix in self.guarded_and_public(name, after) {
             if !known.contains(&prefix) {
                 return Err(public_under_guard(name, &prefix));
@@ -78,15 +79,15 @@ impl Encryption {
         let Some(Ok(site)) = config.site.as_ref().map(|it| self.open_site(name, it)) else {
             return Vec::new();
         };
-        let mut prefixes = guarded_prefixes(&site);
-        prefixes.retain(|prefix| config.publishes_folder(name, prefix) != Truth::No);
+        let mut prefixes = Vec::from_iter(config.public_prefixes(name));
+        prefixes.retain(|prefix| guards_part_of(&site, prefix));
         prefixes
     }
 }
 
 impl Service {
     /// Fails if `site` would put a new guard over an object of the bucket `name` that has a public
-    /// ACL. This reads the records of all objects under the new guards.
+    /// ACL. If there is a new guard, this reads all keys of the bucket.
     pub(crate) async fn check_guarded_files(
         &self,
         name: &str,
@@ -94,13 +95,20 @@ impl Service {
     ) -> Result<(), Error> {
         let old_site = self.site_settings(name).ok().flatten();
         let known = guarded_prefixes(&old_site.unwrap_or_default());
-        for prefix in guarded_prefixes(site) {
-            if !known.contains(&prefix)
-                && let Some(key) = self.public_keys(name, &prefix).await?.first()
-            {
-                return Err(public_under_guard(name, key));
-            }
+        let mut new = guarded_prefixes(site);
+        new.retain(|prefix| !known.contains(prefix));
+        if new.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let check = |object: ListedObject| {
+            let key = folded_key(&object.key);
+            if new.iter().any(|prefix| key.starts_with(prefix))
+                && self.has_public_acl(name, &object.key)?
+            {
+                return Err(public_under_guard(name, &object.key));
+            }
+            Ok(true)
+        };
+        self.buckets.scan(name, "", check).await
     }
 }

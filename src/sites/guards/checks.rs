@@ -19,7 +19,7 @@ use gossip_cdn_server::guard::host_port;
 use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_service::sites::SiteName;
-use gossip_cdn_service::sites::guarded::guarded_prefixes;
+use gossip_cdn_service::sites::guarded::guards_part_of;
 use percent_encoding::percent_decode_str;
 
 use super::canonical::{canonical, with_query};
@@ -353,11 +353,7 @@ impl<'a> Checks<'a> {
 
     /// Returns whether a guard may cover a file in `folder` of the site's bucket.
     pub fn guards_part_of(&self, folder: &str) -> bool {
-        let folder = folder.to_lowercase();
-        guarded_prefixes(&self.name.record.settings)
-            .iter()
-            .map(|prefix| prefix.to_lowercase())
-            .any(|prefix| prefix.starts_with(&folder) || folder.starts_with(&prefix))
+        guards_part_of(&self.name.record.settings, folder)
     }
 
     /// Returns whether a guard other than a rate limit applies.

@@ -160,10 +160,33 @@ fn a_rewrite_of_a_plain_bucket_passes_the_guards_of_its_target_and_opens_nothing
 }
 
 #[test]
+fn a_shared_link_passes_the_guards_of_every_path_of_its_file() {
+    let _world = virtual_time();
+    let rule = "{ path = '/./Docs/team/', password = ['team:hunter2'] }";
+    let node = node_with(
+        &format!("{FILMS}, {rule}"),
+        &["docs/team/index.html", "docs/open"],
+    );
+    let shared = admin(&node, &["share", "www/docs/"]).expect(0);
+    let (_, query) = shared.text().trim().split_once('?').unwrap();
+    for (path, status) in [
+        ("/docs/open?", 200),
+        ("/docs/team/index.html?", 401),
+        ("/docs/?zip&", 400),
+    ] {
+        assert_eq!(
+            visit(&node, &format!("{path}{query}")).status,
+            status,
+            "{path}"
+        );
+    }
+}
+
+#[test]
 fn no_guard_covers_public_objects_whichever_comes_first() {
     let _world = virtual_time();
     let node = node_with(FILMS, &[]);
-    for prefix in ["", "films/", "films/free/"] {
+    for prefix in ["", "films/", "films/free/", "Films/"] {
         assert!(
             publish(&node, prefix).problem(409).contains("guard"),
             "{prefix}"
@@ -172,7 +195,14 @@ fn no_guard_covers_public_objects_whichever_comes_first() {
     assert_eq!(publish(&node, "open/").status, 200);
     upload_public(&node, "acl/a", b"a");
 
-    for path in ["/open/a/*", "/*.pdf", "/:any/a", "/acl/*"] {
+    for path in [
+        "/open/a/*",
+        "/OPEN/*",
+        "/.//open/*",
+        "/*.pdf",
+        "/:any/a",
+        "/Acl/*",
+    ] {
         let rules = format!("{FILMS}, {{ path = '{path}', allow = ['192.0.2.0/24'] }}");
         let error = node.put_site("www", &site_with(&rules)).problem(409);
         assert!(error.contains("both guarded and public"), "{path}: {error}");

@@ -166,23 +166,26 @@ impl Service {
     }
 
     /// Returns the keys under `prefix` with a public ACL, but at most one more than [`MAX_FILES`].
-    pub(crate) async fn public_keys(
-        &self,
-        bucket: &str,
-        prefix: &str,
-    ) -> Result<Vec<String>, Error> {
+    async fn public_keys(&self, bucket: &str, prefix: &str) -> Result<Vec<String>, Error> {
         let mut keys = Vec::new();
         let visit = |listed: ListedObject| {
-            if let Some((_, payload)) = self.buckets.object(bucket, &listed.key)?
-                && let Some(object) = payload.object()
-                && object.acl == Some(Acl::PublicRead)
-            {
+            if self.has_public_acl(bucket, &listed.key)? {
                 keys.push(listed.key);
             }
             Ok(keys.len() <= MAX_FILES)
         };
         self.buckets.scan(bucket, prefix, visit).await?;
         Ok(keys)
+    }
+
+    /// Returns whether an object exists, and has a public ACL.
+    pub(crate) fn has_public_acl(&self, bucket: &str, key: &str) -> Result<bool, Error> {
+        let Some((_, payload)) = self.buckets.object(bucket, key)? else {
+            return Ok(false);
+        };
+        Ok(payload
+            .object()
+            .is_some_and(|it| it.acl == Some(Acl::PublicRead)))
     }
 
     /// Returns whether a grant may give or delete something under `path`. The evaluator of policies
