@@ -143,10 +143,13 @@ fn take_cookies(headers: &mut HeaderMap, is_wanted: impl Fn(&str) -> bool) -> Ve
 
 /// A page that was opened by a signed URL names that URL in the requests for its pictures.
 fn remove_signature_from_referer(headers: &mut HeaderMap) {
-    if let Some(referer) = headers.get(header::REFERER)
-        && let Some((_, rest)) = Signature::in_url(&String::from_utf8_lossy(referer.as_bytes()))
-        && let Ok(rest) = HeaderValue::try_from(rest)
-    {
-        headers.insert(header::REFERER, rest);
+    for referer in headers.remove(header::REFERER) {
+        let cleaned = match Signature::in_url(&String::from_utf8_lossy(referer.as_bytes())) {
+            Some((_, rest)) => HeaderValue::try_from(rest).ok(),
+            None => Some(referer),
+        };
+        if let Some(cleaned) = cleaned {
+            headers.append(header::REFERER, cleaned);
+        }
     }
 }

@@ -111,12 +111,19 @@ fn differently_signed_urls_cost_one_fetch_and_no_signature_goes_further() {
     let query = custom("*");
     let cookies = format!("a=1; {}; b=2", as_cookies(&query));
     let referer = url(&format!("/films/page?x=1&{query}"));
-    let headers = [("cookie", &*cookies), ("referer", &*referer)];
+    let headers = [
+        ("cookie", &*cookies),
+        ("referer", "/"),
+        ("referer", &*referer),
+    ];
     visit_with(&nodes[0], &format!("/open?x=%7e&{query}"), &headers);
     let seen = origin.seen().pop().unwrap();
     assert_eq!(seen.path, "/open?x=%7e");
     assert_eq!(seen.header("cookie"), "a=1; b=2");
-    assert_eq!(seen.header("referer"), url("/films/page?x=1"));
+    assert_eq!(
+        seen.header("referer"),
+        format!("/, {}", url("/films/page?x=1"))
+    );
 
     // A query without a Key-Pair-Id belongs to the origin.
     visit(&nodes[0], "/open?Expires=1&Signature=a");
@@ -150,6 +157,24 @@ fn removing_a_signer_revokes_its_urls_at_every_node_although_the_file_is_cached(
             .problem(409)
             .contains("lifts the need of a signature")
     );
+}
+
+#[test]
+fn removing_one_of_two_lists_for_a_path_needs_a_confirmation() {
+    let _world = virtual_time();
+    let origin = film_server();
+    let node = Node::locked();
+    for (wide, narrow) in [
+        ("signed_by = ['shop', 'other']", "signed_by = ['other']"),
+        ("password = ['a:1', 'b:2']", "password = ['a:1']"),
+    ] {
+        let one = format!("{}[[rules]]\npath = '/a/*'\n{wide}\n", films(&origin));
+        node.apply_site("www", &format!("{one}[[rules]]\npath = '/a/*'\n{narrow}"));
+        assert!(
+            node.put_site("www", &one).problem(409).contains("lifts"),
+            "{wide}"
+        );
+    }
 }
 
 #[test]

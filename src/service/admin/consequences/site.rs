@@ -3,8 +3,6 @@
 //! Guards add up. In all else, a later rule overrides an earlier one. So the fact of a rule names
 //! the later rules that may override it, and changes with their order.
 
-use std::collections::BTreeMap;
-
 use gossip_cdn_protocol::model::bucket::site::{
     FileSource, OriginSettings, SiteRule, SiteSettings,
 };
@@ -24,7 +22,8 @@ pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
         purge_from,
         origins,
         rules,
-        signers,
+        // A signer has rights only through the rules that name it.
+        signers: _,
     } = site;
     let source = match files {
         FileSource::Releases => "its releases",
@@ -48,7 +47,7 @@ pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
         add_origin(&mut facts, name, origin);
     }
     for (index, rule) in rules.iter().enumerate() {
-        add_guards(&mut facts, name, rule, (signers, origins));
+        add_guards(&mut facts, name, rule, site);
         add_route(&mut facts, name, rule, &rules[index + 1..]);
     }
     facts
@@ -102,14 +101,8 @@ fn add_origin(facts: &mut Vec<Fact>, site: &str, (name, origin): (&String, &Orig
     }
 }
 
-/// The signers and the origins of a site, by their names.
-type Judges<'a> = (
-    &'a BTreeMap<String, String>,
-    &'a BTreeMap<String, OriginSettings>,
-);
-
-/// Adds the facts of the guards of a rule.
-fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, (signers, origins): Judges<'_>) {
+/// Adds the facts of the guards of a rule, which is one of those in `settings`.
+fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, settings: &SiteSettings) {
     let SiteRule {
         path,
         host,
@@ -138,8 +131,19 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, (signers, orig
         fact(Kind::Restriction, Topic::Guard, site, text)
     };
 
+    // A visitor must be in the lists of all rules for a place, so each of several lists is a fact.
+    let listing = |what: &str, list_of: fn(&SiteRule) -> &Option<Vec<String>>| {
+        let is_alike =
+            |it: &&SiteRule| (&it.host, &it.path) == (host, path) && list_of(it).is_some();
+        if settings.rules.iter().filter(is_alike).count() > 1 {
+            guard(what).with_detail(list_of(rule))
+        } else {
+            guard(what)
+        }
+    };
+
     if let Some(logins) = password {
-        facts.push(guard("password"));
+        facts.push(listing("password", |it| &it.password));
         for login in logins {
             let user = login.split(':').next().unwrap_or_default();
             let text = format!("the login {user} for {place}");
@@ -153,15 +157,17 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, (signers, orig
         facts.push(guard("rate limit").with_detail(rate));
     }
     if let Some(names) = signed_by {
-        facts.push(guard("need of a signature"));
+        facts.push(listing("need of a signature", |it| &it.signed_by));
         for name in names {
             let text = format!("the URLs and cookies that {name} signs for {place}");
-            facts.push(fact(Kind::Grant, Topic::Site, site, text).with_detail(signers.get(name)));
+            facts.push(
+                fact(Kind::Grant, Topic::Site, site, text).with_detail(settings.signers.get(name)),
+            );
         }
     }
     if let Some(name) = forward_auth {
         // Another server, or another question to it, may admit other visitors.
-        let server = origins.get(name);
+        let server = settings.origins.get(name);
         let server = server.map(|it| (&it.urls, &it.check, &it.host, &it.request_headers));
         facts.push(guard(&format!("login at {name}")).with_detail(server));
     }
