@@ -52,6 +52,9 @@ impl Credentials {
         });
 
         let path = site.path_for_source(name, &taken.sent_path);
+        if path == whole_path {
+            return taken;
+        }
         let mut parts = request.uri.clone().into_parts();
         parts.path_and_query = path.parse().ok();
         // The guards refuse a path that is left as it was, and is not canonical.
