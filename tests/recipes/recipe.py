@@ -20,11 +20,11 @@ from cdn import AUTHORITY, FOLDER, NODES, ORIGIN, ROOT_KEY, Application, network
 from harness import Answer
 
 HERE = Path(__file__).resolve().parent
-GUIDE = HERE.parents[1] / "docs/guides/recipes.md"
+GUIDES = HERE.parents[1] / "docs/guides"
 MODULES = Path(os.environ["TARGET"]) / "recipes/node_modules"
 VISITOR = "127.0.0.77"
 # A login begins at the first node and comes back to the second. Thumbor fetches from the third.
-HOSTS = {"pr-7.team": NODES[0], "team": NODES[1], "shop": NODES[0], "pictures": NODES[2]}
+HOSTS = {"pr-7.team": NODES[0], "team": NODES[1], "shop": NODES[0], "pictures": NODES[2], "app": NODES[0], "cdn": NODES[1]}
 
 
 @functools.cache
@@ -82,8 +82,12 @@ class Recorder(BaseHTTPRequestHandler):
 
 
 class Recipe(Application):
-    """The tests of the guide's section `heading`. A subclass follows it in `install`, and so creates the site `site`."""
+    """The tests of the section `heading` of `guide`, or of all of it without a heading.
 
+    A subclass follows it in `install`, and so creates the site `site`.
+    """
+
+    guide = GUIDES / "recipes.md"
     heading = None
     placeholders = {}
 
@@ -99,7 +103,9 @@ class Recipe(Application):
     @classmethod
     def block(cls, containing):
         """The only block of code in the section that contains this text."""
-        section = GUIDE.read_text().split(f"\n## {cls.heading}\n")[1].split("\n## ")[0]
+        section = cls.guide.read_text()
+        if cls.heading:
+            section = section.split(f"\n## {cls.heading}\n")[1].split("\n## ")[0]
         [text] = [text for text in re.findall(r"^```\w+\n(.*?)^```", section, re.M | re.S) if containing in text]
         text = re.sub(r"(example\\?\.)org", r"\1test", text)
         for placeholder, value in {"10.0.0.5": ORIGIN, "127.0.0.1": ORIGIN, **cls.placeholders}.items():
