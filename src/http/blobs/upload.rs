@@ -675,7 +675,7 @@ fn check_digest(expected: &digests::Expected, actual: Option<Sha256Digest>) -> R
 fn bad_digest(digests::MalformedDigest(field): digests::MalformedDigest) -> Error {
     Error::Invalid(
         "bad-digest",
-        format!("{field} must have the form sha-256=:<base64 of 32 bytes>: (RFC 9530)."),
+        format!("{field} needs sha-256=:<base64 of 32 bytes>: (RFC 9530), as no other is checked."),
     )
 }
 

@@ -1,7 +1,7 @@
 //! Parses and formats the checksum headers `Content-Digest` and `Repr-Digest` (RFC 9530).
 //!
-//! For an upload, both headers are checked against the request body. Algorithms other than
-//! `sha-256` are ignored.
+//! For an upload, both headers are checked against the request body. Only `sha-256` is verified, so
+//! a header without it is refused: its sender would believe that the upload was checked.
 
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use base64::Engine as _;
@@ -11,8 +11,7 @@ use gossip_cdn_protocol::Sha256Digest;
 pub(crate) const CONTENT_DIGEST: HeaderName = HeaderName::from_static("content-digest");
 pub(crate) const REPR_DIGEST: HeaderName = HeaderName::from_static("repr-digest");
 
-/// The error for a header whose `sha-256` is not a byte sequence of 32 bytes. It contains the name
-/// of the header.
+/// The error for a header that has no `sha-256` of 32 bytes. It contains the name of the header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MalformedDigest(pub(crate) &'static str);
 
@@ -46,8 +45,8 @@ pub(crate) fn expected(headers: &HeaderMap) -> Result<Expected, MalformedDigest>
     Ok(Expected(digests))
 }
 
-/// Returns the `sha-256` digest in the header `name`, if it has one. Fails with `malformed` if the
-/// header cannot be parsed.
+/// Returns the `sha-256` digest in the header `name`, or `None` if there is no such header. Fails
+/// with `malformed` if the header cannot be parsed, or has only other algorithms.
 fn sha256_in(
     headers: &HeaderMap,
     name: &HeaderName,
@@ -64,6 +63,9 @@ fn sha256_in(
                 digest = Some(parse_digest(value).ok_or(malformed)?);
             }
         }
+    }
+    if digest.is_none() && headers.contains_key(name) {
+        return Err(malformed);
     }
     Ok(digest)
 }
@@ -120,13 +122,10 @@ mod tests {
     }
 
     #[test]
-    fn unknown_algorithms_are_ignored_and_a_malformed_one_is_refused() {
+    fn a_header_that_cannot_be_verified_is_refused() {
         assert_eq!(read(&[]), Ok(Expected::default()));
-        assert_eq!(
-            read(&["sha-512=:AAAA:, unixsum=3, crc32c"]),
-            Ok(Expected::default())
-        );
         for malformed in [
+            "sha-512=:AAAA:, unixsum=3, crc32c",
             "sha-256",
             "sha-256=abc",
             "sha-256=:AAAA:",
