@@ -98,15 +98,19 @@ impl Feature for Consequences {
                 trail.check_has_all(actor, &receipts)
             });
         }
-        // `doctor` objects to a bucket into which strangers may upload without a quota.
+        // `doctor` objects to a bucket into which strangers may upload without a quota. The site
+        // goes first, because a `Deny` must stay while it keeps a guarded folder private.
         for bucket in self.buckets.get() {
-            let request = Request::delete(&format!("/{bucket}?policy")).s3();
-            actor.insist(&bucket, |actor| {
-                let node = actor.node();
-                let reply = actor.send(&node, &request);
-                let is_gone = reply.is_success() || reply.is_not_found();
-                is_gone.then_some(()).ok_or(reply.describe())
-            });
+            let site = Request::delete(&format!("/-/sites/{bucket}"));
+            let policy = Request::delete(&format!("/{bucket}?policy")).s3();
+            for request in [site, policy] {
+                actor.insist(&bucket, |actor| {
+                    let node = actor.node();
+                    let reply = actor.send(&node, &request);
+                    let is_gone = reply.is_success() || reply.is_not_found();
+                    is_gone.then_some(()).ok_or(reply.describe())
+                });
+            }
         }
     }
 }
