@@ -55,9 +55,13 @@ function report() {
   show(summary, uploads.summary(finished, queue.length, failures.childElementCount));
 }
 
+/** The secret by which the node keeps the files of this visit together. */
+const visit = crypto.getRandomValues(new Uint32Array(4)).join('-').padEnd(16, '0');
+
 async function send(file) {
   const path = `./${encodeURIComponent(file.name)}?share=${new URLSearchParams(location.search).get('share')}`;
-  const request = { method: 'PUT', headers: await thumbnailHeaders(file), body: file.slice(), signal: new AbortController().signal };
+  const headers = { ...await thumbnailHeaders(file), 'Upload-Visit': visit };
+  const request = { method: 'PUT', headers, body: file.slice(), signal: new AbortController().signal };
   const progress = (sent) => total.update(endedBytes + sent, queue.reduce((bytes, each) => bytes + each.size, endedBytes));
   for (let attempt = 1; ; attempt += 1) {
     try { return await sendBody(path, request, progress); } catch (error) {

@@ -100,6 +100,9 @@ async fn store(
             Uploader::of(request),
             objects::object_metadata(&path, headers)?,
             body::content_length(headers),
+            headers
+                .get("upload-visit")
+                .map(header::HeaderValue::as_bytes),
             chunks,
         )
         .await?;

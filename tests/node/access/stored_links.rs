@@ -144,7 +144,8 @@ fn an_empty_folder_opens_and_an_upload_does_not_take_the_name_of_a_folder() {
     assert!(
         node.put(&format!("/app/in{query}"), b"a file")
             .text()
-            .starts_with("in-")
+            .trim_end()
+            .ends_with("-in")
     );
 }
 
@@ -184,6 +185,37 @@ fn a_link_gives_no_right_that_its_creator_lacks() {
 }
 
 #[test]
+fn an_upload_link_keeps_names_whole_and_the_files_of_a_visit_together() {
+    let _world = virtual_time();
+    let node = filled(Node::locked());
+    let upload = |query: &str, name: &str, visit: &str| {
+        let path = format!("/app/in/{name}{query}");
+        node.put_with(&path, &[("upload-visit", visit)], b"x")
+    };
+    let (query, _) = create(&node, ROOT, json!({"quota": 1 << 20}));
+    let names = ["backup.tar.gz", "set.7z.001", "set.7z.002"];
+    for name in names {
+        assert_eq!(upload(&query, name, "the-first-visitor").status, 201);
+    }
+    let stored = keys(&node);
+    let (folder, _) = stored[1].rsplit_once('/').unwrap();
+    assert_eq!(stored[1..], names.map(|name| format!("{folder}/{name}")));
+
+    // Neither another visitor nor a repeated upload replaces a file.
+    for visit in ["the-second-visitor", "the-first-visitor"] {
+        assert_eq!(upload(&query, names[0], visit).status, 201);
+    }
+    let is_backup = |key: &&String| key.ends_with("/backup.tar.gz");
+    assert_eq!(keys(&node).iter().filter(is_backup).count(), 3);
+    upload(&query, "a", "guessable").problem(400);
+
+    let (query, _) = create(&node, ROOT, json!({"quota": 1 << 20, "read": true}));
+    let [free, taken] = [(); 2].map(|()| upload(&query, names[0], "the-third-visitor").text());
+    assert_eq!(free.trim(), "backup.tar.gz");
+    assert!(taken.trim().ends_with("-backup.tar.gz"), "{taken}");
+}
+
+#[test]
 fn an_upload_link_replaces_nothing_and_reveals_nothing() {
     let _world = virtual_time();
     let node = filled(Node::locked());
@@ -194,19 +226,20 @@ fn an_upload_link_replaces_nothing_and_reveals_nothing() {
         &[("cache-control", "no-cache")],
         b"theirs",
     );
-    assert!(sent.status == 201 && sent.text().starts_with("private-"));
+    assert!(sent.status == 201 && sent.text().trim() == "private.txt");
     assert_eq!(
         Vec::from_iter(
             keys(&node)
                 .iter()
                 .map(|key| node.read(&format!("/app/{key}")).text())
         ),
-        ["theirs", "mine"]
+        ["mine", "theirs"]
     );
+    node.put(&format!("/app/in/free.txt{query}"), b"x");
     assert!(
-        node.put(&format!("/app/in/free.txt{query}"), b"x")
-            .text()
-            .starts_with("free-"),
+        keys(&node)[1..]
+            .iter()
+            .all(|key| key.starts_with("in/upload-")),
         "a free name is treated like a taken one"
     );
 

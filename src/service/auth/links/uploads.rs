@@ -1,8 +1,8 @@
 //! Uploads by a shared link (proposal 0072).
 //!
-//! 1. An upload never replaces a file. If its name is taken, it is renamed. If its link does not
-//!    allow reading, it is always renamed, because otherwise a race between two uploads would
-//!    reveal whether a name is taken.
+//! 1. An upload never replaces a file, and keeps its name whole. If the name is taken, it gets a
+//!    prefix. If the link does not allow reading, the file always goes into a folder of its visit,
+//!    because otherwise a race between two uploads would reveal whether a name is taken.
 //! 2. An upload is charged to the link's record by compare-and-swap before its version is written.
 //!    So the quota holds across all nodes, and an upload fails if its link ends while it is
 //!    arriving.
@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
 use gossip_cdn_platform::clock;
+use gossip_cdn_protocol::model::ContentHash;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::policy::{Action, Truth};
 use gossip_cdn_protocol::model::grant::stored_link::{LinkId, StoredLink};
@@ -39,6 +40,8 @@ use crate::{Error, ErrorKind, Service};
 const TRIES: u64 = 50;
 /// How often an arriving upload checks whether its link is revoked.
 const RECHECK: Duration = Duration::from_secs(1);
+/// The fewest bytes in the secret of a visit, so that other visitors cannot guess it.
+const VISIT_MIN: usize = 16;
 
 /// The uploads by links that are in progress at this node.
 #[derive(Debug, Default)]
@@ -100,13 +103,15 @@ impl Drop for ArrivingUpload<'_> {
 
 impl Service {
     /// Stores a file for the holder of a link, and returns the key under which it is stored.
-    /// `length` is the length that the client has announced.
+    /// `length` is the length that the client has announced. `visit` is a secret that the client
+    /// has chosen: the files that have the same one stay together.
     pub async fn upload_by_link(
         &self,
         author: &Principal,
         uploader: Uploader,
         mut object: Object,
         length: Option<u64>,
+        visit: Option<&[u8]>,
         chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
     ) -> Result<String, Error> {
         // Check the request, and choose the file's name.
@@ -118,9 +123,9 @@ impl Service {
             .incarnation
             .ok_or(Error::UnknownBucket)?;
         let may_read = author.link().is_some_and(|link| link.may_read);
-        // A suffix must not take a name out of what a policy denies.
+        // A new key must not take a name out of what a policy denies.
         self.blobs.authorize_upload(author, Some(&object))?;
-        object.key = self.key_for_link_upload(&object.bucket, &object.key, may_read)?;
+        object.key = self.key_for_link_upload(&object, may_read, visit)?;
         object.validate().map_err(Error::Object)?;
 
         // Count the arriving bytes against the quotas of the link and of the bucket.
@@ -259,25 +264,38 @@ impl Service {
         Ok(bucket)
     }
 
-    /// Chooses the key of an upload: `key` itself if it is free, or else `key` with a random
-    /// suffix.
+    /// Chooses a free key for an upload.
     ///
-    /// A link that does not allow reading always gets a suffix, so that its holder cannot learn
-    /// which names are taken.
+    /// A link that does not allow reading never gets the object's own key, so that its holder
+    /// cannot learn which names the files of other people have.
     fn key_for_link_upload(
         &self,
-        bucket: &str,
-        key: &str,
+        object: &Object,
         may_read: bool,
+        visit: Option<&[u8]>,
     ) -> Result<String, Error> {
-        let key_with_suffix = with_random_suffix(key)?;
-        let is_taken = self.buckets.object(bucket, key)?.is_some()
-            || self.buckets.has_folder(bucket, &format!("{key}/"))?;
-        if may_read && !is_taken {
-            Ok(key.to_owned())
-        } else {
-            Ok(key_with_suffix)
+        let mut candidates = Vec::new();
+        if may_read {
+            candidates.push(object.key.clone());
         }
+        if let Some(visit) = visit {
+            if visit.len() < VISIT_MIN {
+                let why = format!("Upload-Visit must have at least {VISIT_MIN} random characters.");
+                return Err(Error::Invalid("bad-header", why));
+            }
+            candidates.push(key_of_visit(&object.key, may_read, visit));
+        }
+        for key in candidates {
+            let is_taken = self.buckets.object(&object.bucket, &key)?.is_some()
+                || self
+                    .buckets
+                    .has_folder(&object.bucket, &format!("{key}/"))?;
+            if !is_taken {
+                return Ok(key);
+            }
+        }
+        let new_visit: [u8; VISIT_MIN] = clock::random_bytes().map_err(Error::internal)?;
+        Ok(key_of_visit(&object.key, may_read, &new_visit))
     }
 
     /// Adds `cost` to the bytes that a link has used. Fails if that would exceed its quota.
@@ -348,17 +366,18 @@ fn clean_headers(object: &mut Object) -> Result<(), Error> {
     Ok(())
 }
 
-/// Inserts six random hexadecimal digits before a key's extension: `IMG_4000-3f9a1c.HEIC`.
-fn with_random_suffix(key: &str) -> Result<String, Error> {
-    let extension_length = match base_name(key).rsplit_once('.') {
-        Some((stem, extension)) if !stem.is_empty() => ".".len() + extension.len(),
-        Some(_) | None => 0, // A name such as `.profile` has no extension.
-    };
-    let (stem, extension) = key.split_at(key.len() - extension_length);
-
-    let random = clock::random_bytes().map_err(Error::internal)?;
-    let suffix = u32::from_be_bytes(random) >> 8; // Six digits hold 24 of the 32 bits.
-    Ok(format!("{stem}-{suffix:06x}{extension}"))
+/// Returns the key that `key` gets in a visit: `in/upload-3f9a1c07b2e4/scan.pdf`. People who may
+/// read expect their file next to the others, so they get `in/3f9a1c-scan.pdf`.
+fn key_of_visit(key: &str, may_read: bool, visit: &[u8]) -> String {
+    let name = base_name(key);
+    let (folder, _) = key.split_at(key.len() - name.len());
+    // The hash keeps a visitor from choosing the folder of another one.
+    let digits = ContentHash::of(visit).to_string();
+    if may_read {
+        format!("{folder}{digits:.6}-{name}")
+    } else {
+        format!("{folder}upload-{digits:.12}/{name}")
+    }
 }
 
 /// Returns whether a write that failed with `error` is certain to have stored nothing.
