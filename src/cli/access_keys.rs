@@ -3,6 +3,7 @@
 mod audit;
 mod ending;
 mod identities;
+pub(crate) mod names;
 
 use awc::http::Method;
 use clap::{Args, Subcommand};
@@ -17,7 +18,8 @@ use super::client::collect;
 use super::credentials::login;
 use super::credentials::login::read_key;
 use super::error::{CommandError, Tally};
-use super::screen::{Screen, Verbatim, bytes, printable, table};
+use super::files::key_ref::path_text;
+use super::screen::{Screen, Verbatim, bytes, printable, table, to_the_second};
 use super::{Connection, Outcome};
 
 /// What an application usually needs.
@@ -84,7 +86,7 @@ struct CreateArgs {
     /// What the key is for; shown by `gossip-cdn key ls`
     name: Option<String>,
     /// Limit the key to this bucket, or to a prefix in it; can be repeated
-    #[arg(long = "bucket", value_name = "BUCKET[/PREFIX]")]
+    #[arg(long = "bucket", value_name = "BUCKET[/PREFIX]", value_parser = path_text)]
     buckets: Vec<String>,
     /// Let the key publish previews of this site, and nothing else; can be repeated
     #[arg(long, value_name = "SITE", conflicts_with = "may")]
@@ -267,7 +269,7 @@ fn key_table(keys: Vec<AccessKeyResponse>) -> String {
                 Some(successor) => format!("{}, rotated to {successor}", key.state.name()),
                 None => key.state.name().to_owned(),
             },
-            audit::to_the_second(key.last_used.as_deref()),
+            to_the_second(key.last_used.as_deref()),
             usage,
         ]);
     }

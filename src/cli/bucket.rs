@@ -1,5 +1,6 @@
 //! The `bucket` command: lists, creates and removes buckets, and changes their settings.
 
+mod show;
 pub(crate) mod versions;
 mod webhooks;
 
@@ -13,15 +14,16 @@ use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::size::Size;
 use serde_json::json;
 
+pub(crate) use self::show::show;
 use super::client::{Client, with_query};
 use super::credentials::Staleness;
 use super::credentials::confirming;
 use super::error::{CommandError, Tally};
 use super::files::deletion::Consent;
-use super::files::key_ref::KeyRef;
+use super::files::key_ref::{KeyRef, without_scheme};
 use super::files::pages::Pages;
 use super::files::remove::delete_folder;
-use super::screen::{Screen, bytes, printable, table};
+use super::screen::{Screen, bytes, printable, titled_table, to_the_second};
 use super::{Connection, Outcome};
 
 /// The consistency modes of a bucket.
@@ -40,6 +42,14 @@ enum BucketCommand {
     Ls {
         #[command(flatten)]
         staleness: Staleness,
+        #[command(flatten)]
+        connection: Connection,
+    },
+    /// Show all settings of a bucket, and what it holds
+    Show {
+        /// Bucket name
+        #[arg(value_parser = name)]
+        bucket: String,
         #[command(flatten)]
         connection: Connection,
     },
@@ -143,8 +153,10 @@ enum BucketCommand {
     },
 }
 
-/// Validates a bucket name on the command line.
+/// Validates a bucket name on the command line, which may be written as `s3://NAME/`.
 pub(super) fn name(text: &str) -> Result<String, String> {
+    let text = without_scheme(text);
+    let text = text.strip_suffix('/').unwrap_or(text);
     match Object::new(text, "").validate() {
         Ok(()) => Ok(text.to_owned()),
         Err(error) => Err(error.to_string()),
@@ -178,6 +190,7 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             let client = connection.client().await?.reading(staleness.stale);
             list(screen, &client).await?;
         }
+        BucketCommand::Show { bucket, connection } => show(screen, connection, &bucket).await?,
         BucketCommand::Webhook(command) => return webhooks::run(screen, command).await,
         BucketCommand::Create {
             bucket,
@@ -388,6 +401,14 @@ fn describe_access(bucket: &BucketResponse, is_node_locked: bool) -> String {
 
 /// Prints a row for each bucket that the client may see.
 async fn list(screen: &Screen, client: &Client) -> Result<(), CommandError> {
+    let mut titles: &[&str] = &[
+        "NAME",
+        "SIZE",
+        "OBJECTS",
+        "CONSISTENCY",
+        "ACCESS",
+        "CREATED",
+    ];
     let mut pages = Pages::of_buckets();
     while let Some(page) = pages.next(client).await? {
         let is_node_locked = client.is_locked().await?;
@@ -396,16 +417,14 @@ async fn list(screen: &Screen, client: &Client) -> Result<(), CommandError> {
             let [size, objects] = describe_usage(&bucket);
             let access = describe_access(&bucket, is_node_locked);
             let mode = bucket.consistency.name().to_owned();
-            rows.push(vec![
-                bucket.created,
-                size,
-                objects,
-                mode,
-                access,
-                bucket.name,
-            ]);
+            let created = to_the_second(Some(&bucket.created));
+            rows.push(vec![bucket.name, size, objects, mode, access, created]);
         }
-        screen.show(&page.json, &table(&rows))?;
+        let has_rows = !rows.is_empty();
+        screen.show(&page.json, &titled_table(titles, rows))?;
+        if has_rows {
+            titles = &[];
+        }
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ const AWS_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node to connect to.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection")]
 pub struct Connection {
     /// Base URL of the node to connect to. If the node is locked, set GOSSIP_CDN_KEY=ID:SECRET or
@@ -208,6 +208,23 @@ pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Clien
         clients.push(node_client);
     }
     Ok(clients)
+}
+
+/// Creates a client for a command that needs the admin key of `node`, which the user has not named
+/// by its URL. So it gets no key from a variable: only its own admin key, or else the key that
+/// `login` saved for it.
+pub(crate) async fn owner_at(client: &Client, node: &NodeUrl) -> Result<Client, CommandError> {
+    let client = client.at(node);
+    if node.is_on_this_machine()
+        && asks_for_key(&client).await
+        && let Ok(Some(admin_client)) = with_admin_key(&client).await
+    {
+        return Ok(admin_client);
+    }
+    match Logins::load()?.key_for(node) {
+        Some(key) => client.with_key(key),
+        None => Ok(client),
+    }
 }
 
 /// Returns whether the server says that it is a locked node, which is one that requires an access

@@ -52,7 +52,7 @@ impl Tally {
         match step {
             Ok(()) | Err(CommandError::Unreachable(_) | CommandError::ReaderGone) => step,
             Err(error) => {
-                screen.note(&error.to_string());
+                screen.error(&error.to_string());
                 self.add(error);
                 Ok(())
             }

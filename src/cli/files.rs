@@ -1,5 +1,5 @@
-//! The commands for stored files, whether they are in a bucket or not: `ls`, `cp`, `mv`, `rm` and
-//! `du`.
+//! The commands for stored files, whether they are in a bucket or not: `ls`, `stat`, `cp`,
+//! `mv`, `rm` and `du`.
 //!
 //! 1. A folder is the keys that begin with its name and a slash. So `a` never includes `ab`.
 //! 2. A command changes a whole folder only with `-r`, and says how much it has changed, even after
@@ -13,7 +13,9 @@ pub(crate) mod key_ref;
 pub(crate) mod list;
 pub(crate) mod pages;
 pub(crate) mod remove;
+mod sides;
 pub(crate) mod space;
+pub(crate) mod stat;
 
 use std::fmt;
 use std::str::FromStr;
@@ -21,12 +23,14 @@ use std::str::FromStr;
 use awc::http::Method;
 use gossip_cdn_model::BlobId;
 use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse};
+use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_schema::plural::counted;
 use serde::Serialize;
 use serde_json::Value;
 
-use self::key_ref::KeyRef;
+use self::key_ref::{KeyRef, SCHEME};
 use self::pages::PAGE_SIZE;
+use crate::Connection;
 use crate::address::{BlobName, BlobRef};
 use crate::client::{Client, with_query};
 use crate::error::CommandError;
@@ -47,14 +51,13 @@ pub(crate) enum Operand {
 impl FromStr for Operand {
     type Err = String;
 
-    /// Parses a link, a blob id, or `BUCKET[/PATH]`.
+    /// Parses a link, a blob id, or `BUCKET[/PATH]` with or without `s3://`.
     fn from_str(text: &str) -> Result<Self, String> {
+        if text.starts_with(SCHEME) {
+            return text.parse().map(Self::Path);
+        }
         if text.starts_with(['.', '/', '~']) {
-            return Err(
-                "expected BUCKET/PATH; for files on this machine, use `gossip-cdn put` and \
-                 `gossip-cdn get`"
-                    .into(),
-            );
+            return Err("expected BUCKET/PATH, not a path on this machine".into());
         }
         match text.split_once('/') {
             Some((scheme, _)) if scheme.ends_with(':') => text.parse().map(Self::Blob),
@@ -64,6 +67,32 @@ impl FromStr for Operand {
                 Ok(blob) => Ok(Self::Blob(blob)),
                 Err(_) => text.parse().map(Self::Path),
             },
+        }
+    }
+}
+
+impl Operand {
+    /// Returns a client that can read this file, and the file's name for that client. Fails if the
+    /// operand is a folder. With `is_stale`, the client accepts outdated answers.
+    pub(crate) async fn into_reader(
+        self,
+        connection: Connection,
+        is_stale: bool,
+    ) -> Result<(Client, BlobName), CommandError> {
+        match self {
+            Self::Blob(name) => {
+                let client = connection.reader(std::slice::from_ref(&name), &[]).await?;
+                Ok((client.reading(is_stale), name))
+            }
+            Self::Path(path) => {
+                let client = connection.client().await?.reading(is_stale);
+                if is_folder(&path.key) || path.is_only_folder(&client).await {
+                    let why = format!("{path} is a folder; `gossip-cdn ls` lists its files");
+                    return Err(CommandError::Usage(printable(&why)));
+                }
+                let name = path.blob_name(&client);
+                Ok((client, name))
+            }
         }
     }
 }

@@ -1,8 +1,9 @@
-//! The `get` command: downloads blobs, verifies them, and resumes interrupted downloads.
+//! The `get` and `cat` commands: download blobs, verify them, and resume interrupted downloads.
 //!
 //! With `-o DIR/`, the file name comes from whoever uploaded the blob. Such a download never
 //! overwrites a different file with the same name. It adds the blob's id to the name instead.
 
+pub(crate) mod copy;
 pub(crate) mod folder;
 
 use std::io;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf, is_separator};
 use clap::Args;
 use gossip_cdn_client::get::{self, DownloadError, Progress, WantedBlob, describe, holds};
 use gossip_cdn_platform::process::Output;
-use gossip_cdn_schema::keys::{is_folder, path_of};
+use gossip_cdn_schema::keys::{base_name, is_folder};
 use serde_json::json;
 
 use super::address::{BlobName, BlobRef};
@@ -20,6 +21,7 @@ use super::credentials::Staleness;
 use super::credentials::clients_at;
 use super::error::{CommandError, Tally};
 use super::files::Operand;
+use super::files::key_ref::{KeyRef, SCHEME};
 use super::screen::{Screen, printable, stdout_is_terminal};
 use super::{Connection, NodeUrl, Outcome};
 
@@ -51,6 +53,30 @@ pub struct GetArgs {
     connection: Connection,
 }
 
+/// Arguments of `cat`.
+#[derive(Debug, Args)]
+pub struct CatArgs {
+    /// Files to print, one after the other
+    #[arg(required = true, value_name = "BUCKET/PATH|ID|LINK")]
+    files: Vec<Operand>,
+    #[command(flatten)]
+    staleness: Staleness,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// Runs `cat`: writes files to standard output. Stops at the first error.
+pub(crate) async fn cat(screen: &Screen, arguments: CatArgs) -> Outcome {
+    for file in arguments.files {
+        let connection = arguments.connection.clone();
+        let (client, name) = file
+            .into_reader(connection, arguments.staleness.stale)
+            .await?;
+        download_blob(screen, &client, &[], &name, &Destination::StandardOutput).await?;
+    }
+    Ok(Tally::default())
+}
+
 /// Where the bytes go.
 #[derive(Debug, PartialEq, Eq)]
 enum Destination {
@@ -79,7 +105,7 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
         match source {
             Operand::Blob(name) => blobs.push(name),
             Operand::Path(path) if is_folder(&path.key) => folders.push(path),
-            Operand::Path(path) => files.push(path_of(&path.bucket, &path.key)),
+            Operand::Path(path) => files.push(path),
         }
     }
     let destination = resolve_output(output, blobs.len() + files.len())?;
@@ -92,10 +118,11 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     };
     let client = client.reading(staleness.stale);
     let chosen_nodes = clients_at(&client, &from)?;
-    for path in files {
-        let node = client.node.clone();
-        blobs.push(BlobName::Key { node, path });
-    }
+    let nodes = if chosen_nodes.is_empty() {
+        std::slice::from_ref(&client)
+    } else {
+        chosen_nodes.as_slice()
+    };
 
     let mut tally = Tally::default();
     for folder in &folders {
@@ -104,19 +131,25 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
                 "downloading a folder requires an output folder: use -o DIR/".into(),
             ));
         };
-        let nodes = if chosen_nodes.is_empty() {
-            std::slice::from_ref(&client)
-        } else {
-            chosen_nodes.as_slice()
-        };
         folder::download(screen, &client, nodes, folder, output, &mut tally).await?;
     }
-    for name in &blobs {
-        match download_blob(screen, &client, &chosen_nodes, name, &destination).await {
+    let blobs = blobs.into_iter().map(|name| (name, None));
+    let files = files
+        .iter()
+        .map(|path| (path.blob_name(&client), Some(path)));
+    for (name, path) in blobs.chain(files) {
+        if let Some(path) = path
+            && let Destination::Folder(output) = &destination
+            && let Some(saved) = download_by_own_name(screen, &client, nodes, path, output).await
+        {
+            print_path(screen, &saved)?;
+            continue;
+        }
+        match download_blob(screen, &client, &chosen_nodes, &name, &destination).await {
             Ok(()) => {}
             Err(CommandError::ReaderGone) => return Err(CommandError::ReaderGone),
             Err(error) => {
-                screen.note(&error.to_string());
+                screen.error(&error.to_string());
                 tally.add(error);
             }
         }
@@ -124,10 +157,31 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     Ok(tally)
 }
 
+/// Downloads a file whose name the user has typed, if [`safe_name`] would change that name, and
+/// returns its path. Returns `None` if the file needs no such care, or cannot be saved that way.
+async fn download_by_own_name(
+    screen: &Screen,
+    client: &Client,
+    nodes: &[Client],
+    file: &KeyRef,
+    output: &Path,
+) -> Option<PathBuf> {
+    let name = base_name(&file.key);
+    if safe_name(name).is_some_and(|safe| safe == name) {
+        return None;
+    }
+    let blob = client.resolve(&file.blob_name(client)).await.ok()?;
+    let saved = folder::download_below(screen, nodes, &blob, output, name).await;
+    saved.ok()
+}
+
 /// Interprets the value of `--output` for a download of `blob_count` blobs. If the value ends in a
 /// slash, creates that folder.
 fn resolve_output(output: Option<PathBuf>, blob_count: usize) -> Result<Destination, CommandError> {
     match output {
+        Some(path) if path.to_string_lossy().starts_with(SCHEME) => Err(CommandError::Usage(
+            "-o names a path on this machine; `gossip-cdn cp` copies into a bucket".into(),
+        )),
         Some(path) if path.to_string_lossy().ends_with(is_separator) => {
             std::fs::create_dir_all(&path)
                 .map_err(|error| CommandError::of_file("create", &path, &error))?;
@@ -223,13 +277,14 @@ fn check_standard_output(
 ) -> Result<(), CommandError> {
     if screen.is_json {
         return Err(CommandError::Usage(
-            "--json needs -o, because standard output would carry the file".into(),
+            "--json needs `get` with -o, because standard output would carry the file".into(),
         ));
     }
-    if stdout_is_terminal() && !media_type.starts_with("text/") {
+    let is_text = media_type.starts_with("text/") || media_type.starts_with("application/json");
+    if stdout_is_terminal() && !is_text {
         return Err(CommandError::Usage(format!(
-            "{} is not text and would garble the terminal: use -o FILE, or -o . to save it under \
-             its own name",
+            "{} is not text and would garble the terminal: redirect the output, or use `get` with \
+             -o FILE, or with -o . to save it under its own name",
             blob.id
         )));
     }
@@ -239,7 +294,7 @@ fn check_standard_output(
 /// Prints the path of a downloaded file.
 fn print_path(screen: &Screen, path: &Path) -> Result<(), CommandError> {
     let text = path.display().to_string();
-    screen.show(&json!({ "path": text }), &text)
+    screen.show(&json!({ "path": text }), &printable(&text))
 }
 
 /// Runs `download`, and passes it a callback that shows its progress on the screen.

@@ -168,7 +168,7 @@ pub(crate) async fn print(
     while let Some(page) = pages.next_page().await? {
         screen.show(
             &json!({"blobs": page.blobs, "absent": page.absent}),
-            &rows(&page.blobs),
+            &rows(&page.blobs, count == 0),
         )?;
         count += page.blobs.len();
         absent = page.absent;

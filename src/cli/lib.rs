@@ -10,8 +10,8 @@
 //!   files
 //! - `trash`: listing, restoring and erasing deleted files
 //! - `bucket`, `site`: buckets, and sites with their caches, DNS and traffic
-//! - `network`, `doctor`, `placement`, `disks`: members, diagnosis, replication settings, and the
-//!   disks of a node
+//! - `network`, `doctor`, `placement`, `disks`: a node's state, members, diagnosis,
+//!   replication settings, and the disks of a node
 //! - `health`: files that lack copies, and scrubbing; recovery from a lost majority
 //! - `backup`: copying a running node into a folder or to another S3 server, and reading the
 //!   generations there
@@ -95,8 +95,20 @@ pub enum ClientCommand {
                       --all"
     )]
     Ls(files::list::LsArgs),
-    /// Copy a stored file or folder into a bucket; for files on this machine, use `put` and `get`
-    #[command(after_help = "Example: gossip-cdn cp -r photos/2026 archive/")]
+    /// Print files to standard output
+    #[command(after_help = "Example: gossip-cdn cat notes/todo.txt")]
+    Cat(get::CatArgs),
+    /// Show the size, type and version of a file, or the settings of a bucket
+    #[command(after_help = "Example: gossip-cdn stat photos/2026/beach.jpg")]
+    Stat(files::stat::StatArgs),
+    /// Copy files or folders to, from or between buckets
+    ///
+    /// Write ./PATH for this machine and s3://BUCKET/PATH for a bucket. Both marks can be left out
+    /// if only one of the two exists.
+    #[command(
+        after_help = "Example: gossip-cdn cp beach.jpg s3://photos/2026/\n         gossip-cdn cp \
+                      -r s3://photos/2026 .\n         gossip-cdn cp -r photos/2026 archive/"
+    )]
     Cp(files::copy::CopyArgs),
     /// Move or rename a stored file or folder; each file is deleted after it was copied
     #[command(after_help = "Example: gossip-cdn mv photos/IMG_1.jpg photos/2026/beach.jpg")]
@@ -162,7 +174,7 @@ pub enum ClientCommand {
     Setup(SetupCommand),
     /// Show the status of a node
     #[command(after_help = "Example: gossip-cdn status --node http://127.0.0.1:7702 --json")]
-    Status(network::StatusArgs),
+    Status(network::status::StatusArgs),
     /// Issue and revoke access keys; see who has `access`, and the `audit` trail
     #[command(after_help = "Example: gossip-cdn key create shop --bucket shop")]
     Key(access_keys::KeyArgs),
@@ -282,7 +294,7 @@ pub enum MemberCommand {
     #[command(after_help = "Example: gossip-cdn member introduce http://203.0.113.7:7701")]
     Introduce(network::IntroduceArgs),
     /// Move a node's copies to the other nodes, and wait until it can be shut down
-    #[command(after_help = "Example: gossip-cdn member drain --node http://127.0.0.1:7702")]
+    #[command(after_help = "Example: gossip-cdn member drain box41")]
     Drain(placement::DrainArgs),
     /// Remove dead or departed members from the member list of every node
     #[command(after_help = "Example: gossip-cdn member forget box41 5f0a9fa1")]
@@ -350,6 +362,8 @@ async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
     let outcome = match command {
         ClientCommand::Put(arguments) => put::run(&screen, arguments).await,
         ClientCommand::Get(arguments) => get::run(&screen, arguments).await,
+        ClientCommand::Cat(arguments) => get::cat(&screen, arguments).await,
+        ClientCommand::Stat(arguments) => files::stat::run(&screen, arguments).await,
         ClientCommand::Ls(arguments) => files::list::run(&screen, arguments).await,
         ClientCommand::Rm(arguments) => files::remove::run(&screen, arguments).await,
         ClientCommand::Cp(arguments) => files::copy::run(&screen, arguments, Originals::Keep).await,
@@ -363,7 +377,7 @@ async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
         ClientCommand::Traffic(arguments) => site::traffic::run(&screen, arguments).await,
         ClientCommand::Backup(arguments) => backup::run(&screen, arguments).await,
         ClientCommand::Import(arguments) => Box::pin(import::run(&screen, arguments)).await,
-        ClientCommand::Status(arguments) => network::status(&screen, arguments).await,
+        ClientCommand::Status(arguments) => network::status::run(&screen, arguments).await,
         ClientCommand::Key(arguments) => access_keys::run(&screen, arguments).await,
         ClientCommand::Share(arguments) => shares::run(&screen, arguments).await,
         ClientCommand::Doctor(arguments) => doctor::run(&screen, arguments).await,
@@ -380,7 +394,7 @@ async fn run_unboxed(command: ClientCommand, is_json: bool) -> i32 {
         Err(error) => {
             // A reader that closes the pipe early, such as `head`, is not worth a message.
             if error != CommandError::ReaderGone {
-                screen.note(&error.to_string());
+                screen.error(&error.to_string());
             }
             exit_code(&error)
         }

@@ -190,7 +190,7 @@ async fn follow(screen: &Screen, client: &Client, mut cursor: String) -> Outcome
             Ok(()) => {}
             // Keep trying, because the node may come back.
             Err(error @ (CommandError::Unreachable(_) | CommandError::Failed(_))) => {
-                screen.note(&error.to_string());
+                screen.error(&error.to_string());
             }
             Err(error) => return Err(error),
         }

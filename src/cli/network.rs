@@ -1,5 +1,7 @@
-//! The commands that show a node's status and manage its member list: `status`, `ready`,
-//! `member ls`, `member introduce` and `member forget`.
+//! The commands that check a node and manage its member list: `ready`, `member ls`,
+//! `member introduce` and `member forget`.
+
+pub(crate) mod status;
 
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use clap::Args;
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::{MemberResponse, MemberStatus, Members};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::address::NodeUrl;
 use super::client::Client;
@@ -26,35 +28,6 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 const SHORTEST_PREFIX: usize = 4;
 /// Moves the cursor home and clears what is below it.
 const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[J";
-
-/// What `status` shows without `--all`, besides the origins, their hit rates, and the states of the
-/// disks.
-const BRIEF_FIELDS: [&str; 14] = [
-    "name",
-    "address",
-    "id",
-    "version",
-    "protocol",
-    "uptime",
-    "live_members",
-    "blobs",
-    "conflicts",
-    "block_bytes",
-    "wanted",
-    "epoch.history",
-    "epoch.role",
-    "history.messages",
-];
-
-/// Arguments of `status`.
-#[derive(Debug, Args)]
-pub struct StatusArgs {
-    /// Show every value and counter
-    #[arg(long)]
-    all: bool,
-    #[command(flatten)]
-    connection: Connection,
-}
 
 /// Arguments of `ready`.
 #[derive(Debug, Args)]
@@ -102,54 +75,6 @@ pub struct ForgetArgs {
     connection: Connection,
 }
 
-/// Runs `status`: prints the node's status as a table of names and values.
-pub(crate) async fn status(screen: &Screen, arguments: StatusArgs) -> Outcome {
-    let client = arguments.connection.admin().await?;
-    let mut status: Value = client.json("/-/status").await?;
-    if let Some(fields) = status.as_object_mut() {
-        fields.insert("data".to_owned(), data_status(&client).await);
-    }
-
-    let mut rows = Vec::new();
-    flatten("", &status, &mut rows);
-    if !arguments.all {
-        rows.retain(|row| row.first().is_some_and(|name| is_in_brief_status(name)));
-    }
-    screen.show(&status, &table(&rows))?;
-    Ok(Tally::default())
-}
-
-/// Returns whether `status` shows the field with this dotted name even without `--all`.
-fn is_in_brief_status(name: &str) -> bool {
-    if name.starts_with("cache.origins.") {
-        name.ends_with(".hit_rate") || name.contains(".urls") || name.contains(".down")
-    } else if name.starts_with("disks.") {
-        name.ends_with(".state")
-    } else {
-        name.starts_with("data.") || BRIEF_FIELDS.contains(&name)
-    }
-}
-
-/// Fetches a summary of how the whole network stores its files. A value that the node cannot
-/// provide at the moment is null.
-async fn data_status(client: &Client) -> Value {
-    let placement: Value = client.json("/-/placement").await.unwrap_or_default();
-    let health: Value = client.json("/-/health").await.unwrap_or_default();
-    let mut data = json!({
-        "code": placement.get("code").map(|code| code.as_str().unwrap_or("off")),
-        "usable_space": placement["usable_space"],
-        "stored_bytes": health["storage"]["bytes"],
-        "converting_bytes": health["storage"]["converting_bytes"],
-        "may_lose_nodes": health["storage"]["may_lose_nodes"],
-    });
-
-    let storage = serde_json::from_value(health["storage"].clone()).ok();
-    if let Some(stall) = storage.and_then(health::describe_stall) {
-        data["conversion_error"] = stall.into();
-    }
-    data
-}
-
 /// Runs `member ready`: succeeds if the node is ready to serve. Sends no key.
 pub(crate) async fn ready(arguments: ReadyArgs) -> Outcome {
     let (mut client, _) = arguments.connection.without_key()?;
@@ -161,28 +86,6 @@ pub(crate) async fn ready(arguments: ReadyArgs) -> Outcome {
     };
     client.success(client.read(path).send()).await?;
     Ok(Tally::default())
-}
-
-/// Adds a row to `rows` for each leaf of the JSON `value`, with its dotted name, such as
-/// `disk.free`. Because no schema is involved, the fields of a newer node are shown too.
-fn flatten(name: &str, value: &Value, rows: &mut Vec<Vec<String>>) {
-    match value {
-        Value::Object(fields) => {
-            for (field, value) in fields {
-                let name = if name.is_empty() {
-                    field.clone()
-                } else {
-                    format!("{name}.{field}")
-                };
-                flatten(&name, value, rows);
-            }
-        }
-        Value::String(text) => rows.push(vec![printable(name), printable(text)]),
-        Value::Null => rows.push(vec![printable(name), "-".into()]),
-        Value::Array(_) | Value::Bool(_) | Value::Number(_) => {
-            rows.push(vec![printable(name), printable(&value.to_string())])
-        }
-    }
 }
 
 /// Runs `member ls`: prints the members once, or with `--watch`, every second.
@@ -215,7 +118,7 @@ pub(crate) async fn members(screen: &Screen, arguments: MembersArgs) -> Outcome 
             }
             // Keep watching, because the node may come back.
             Err(error @ CommandError::Unreachable(_)) if watch && has_reached_node => {
-                screen.note(&error.to_string())
+                screen.error(&error.to_string())
             }
             Err(error) => return Err(error),
         }
@@ -278,6 +181,12 @@ impl NamedMembers {
             });
         }
         Ok(Self(members))
+    }
+
+    /// Returns the base URL of the member with this id.
+    pub(crate) fn url_of(&self, id: &str) -> Result<NodeUrl, CommandError> {
+        let named = self.0.iter().find(|named| named.member.id == id);
+        named.map_or("", |named| &named.member.address).parse()
     }
 
     /// Returns the id of the member whose name is `word`, or whose id begins with `word`. Fails
@@ -412,20 +321,6 @@ fn member_row(named: NamedMember) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_status_is_shown_whatever_is_in_it() {
-        let mut rows = Vec::new();
-        flatten(
-            "",
-            &json!({"id": "x", "disk": {"free": 3}, "peers": ["a"], "advertise": null}),
-            &mut rows,
-        );
-        assert_eq!(
-            table(&rows),
-            "advertise  -\ndisk.free  3\nid         x\npeers      [\"a\"]\n"
-        );
-    }
 
     #[test]
     fn a_member_is_named_by_its_name_or_the_start_of_its_id_if_that_is_unique() {

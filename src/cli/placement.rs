@@ -12,11 +12,13 @@ use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
 use gossip_cdn_schema::trash::TrashSettings;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{Client, with_query};
+use super::credentials::owner_at;
 use super::error::{CommandError, Tally};
 use super::health::{MAKE_ROOM, describe_stall, storage_if_quick};
+use super::network::NamedMembers;
 use super::screen::{Screen, Verbatim, bytes, printable};
 use super::{Connection, Outcome};
 
@@ -41,6 +43,9 @@ pub struct SettingsArgs {
 /// Arguments of `drain`.
 #[derive(Debug, Args)]
 pub struct DrainArgs {
+    /// The node, by its name or the start of its id [default: the one that the command connects to]
+    #[arg(value_name = "NODE")]
+    member: Option<String>,
     /// Cancel the drain: the node accepts uploads and keeps copies again
     #[arg(long)]
     undo: bool,
@@ -151,7 +156,7 @@ pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcom
             Some(stall) => screen.note(&format!("The code is set, but {stall}: {MAKE_ROOM}.")),
             None => screen.note(
                 "The nodes now convert the files, as far as they have room. `gossip-cdn status` \
-                 shows what is left as data.converting_bytes.",
+                 shows what is left to convert.",
             ),
         }
     }
@@ -161,7 +166,10 @@ pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcom
 /// Runs `member drain`: makes the node move its replicas to other nodes, and waits until it has
 /// none left. With `--undo`, cancels a drain.
 pub(crate) async fn drain(screen: &Screen, arguments: DrainArgs) -> Outcome {
-    let client = arguments.connection.owner().await?;
+    let mut client = arguments.connection.owner().await?;
+    if let Some(word) = &arguments.member {
+        client = client_of_member(client, word).await?;
+    }
     if arguments.undo {
         change_placement(&client, &[("drain", Some("false".to_owned()))]).await?;
         return Ok(Tally::default());
@@ -203,6 +211,31 @@ pub(crate) async fn drain(screen: &Screen, arguments: DrainArgs) -> Outcome {
     };
     screen.show(&json!(placement), &text)?;
     Ok(Tally::default())
+}
+
+/// Returns a client for the member that `word` names. Fails unless that very member answers at its
+/// address, and accepts a key that this machine has for it.
+async fn client_of_member(client: Client, word: &str) -> Result<Client, CommandError> {
+    let members = NamedMembers::fetch(&client).await?;
+    let id = members.find(word)?;
+    let status: Value = client.json("/-/status").await?;
+    if status["id"] == id {
+        return Ok(client);
+    }
+
+    let name = printable(word);
+    let member = owner_at(&client, &members.url_of(&id)?).await?;
+    match member.json::<Value>("/-/status").await {
+        Ok(status) if status["id"] == id => Ok(member),
+        Ok(_) => Err(CommandError::Conflict(format!(
+            "another node has the address of {name} now; `gossip-cdn member forget` removes a node \
+             that is gone"
+        ))),
+        Err(CommandError::Denied(_)) => Err(CommandError::Denied(format!(
+            "only the admin key of {name} may drain it, so run this command on its machine"
+        ))),
+        Err(error) => Err(error.about(&name)),
+    }
 }
 
 /// Polls a draining node until it stores no replicas, prints its progress, and returns its final

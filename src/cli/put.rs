@@ -12,6 +12,7 @@
 //!
 //! With `--to`, files go into a bucket and keep their folders: see [`folder`].
 
+pub(crate) mod copy;
 mod folder;
 #[cfg(feature = "thumbnails")]
 mod thumbnail;
@@ -37,7 +38,7 @@ use self::folder::FolderUpload;
 use super::client::{Client, with_query};
 use super::error::{CommandError, Tally};
 use super::files::deletion::Consent;
-use super::files::key_ref::KeyRef;
+use super::files::key_ref::{KeyRef, SCHEME};
 use super::screen::{Screen, printable, stdout_is_terminal};
 use super::{Connection, Outcome};
 
@@ -152,6 +153,8 @@ struct UploadOptions {
     /// The folder of a bucket that the uploads go to.
     to: Option<KeyRef>,
     is_public: bool,
+    /// Whether an upload into a bucket may replace a file.
+    may_replace: bool,
     #[cfg_attr(
         not(feature = "thumbnails"),
         expect(dead_code, reason = "this build decodes no pictures")
@@ -173,7 +176,26 @@ struct EntryFilter<'a> {
     special_paths: RefCell<BTreeSet<String>>,
 }
 
-impl EntryFilter<'_> {
+impl<'a> EntryFilter<'a> {
+    fn new(screen: &'a Screen, includes_hidden: bool) -> Self {
+        Self {
+            screen,
+            includes_hidden,
+            hidden_count: Cell::new(0),
+            special_paths: RefCell::default(),
+        }
+    }
+
+    /// Says how many hidden files and folders were skipped, if any.
+    fn note_hidden_files(&self) {
+        let hidden_count = self.hidden_count.get();
+        if hidden_count > 0 {
+            self.screen.note(&format!(
+                "skipped hidden files and folders: {hidden_count}; --hidden uploads them too"
+            ));
+        }
+    }
+
     /// Returns whether to upload the file `entry`, or to descend into that folder.
     fn accepts(&self, entry: &DirEntry) -> bool {
         if !self.includes_hidden && is_hidden(entry) {
@@ -215,17 +237,13 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         has_thumbnails: arguments.to.is_some() && !arguments.no_thumbnails,
         to: arguments.to,
         is_public: arguments.public,
+        may_replace: true,
         expires: arguments.expires,
         copies: arguments.copies,
         timeout: arguments.timeout.unwrap_or(COPIES_TIMEOUT),
     };
 
-    let filter = EntryFilter {
-        screen,
-        includes_hidden: arguments.hidden,
-        hidden_count: Cell::new(0),
-        special_paths: RefCell::default(),
-    };
+    let filter = EntryFilter::new(screen, arguments.hidden);
     let accepts = |entry: &DirEntry| filter.accepts(entry);
     let sources = paths
         .iter()
@@ -252,12 +270,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         }
     };
 
-    let hidden_count = filter.hidden_count.get();
-    if hidden_count > 0 {
-        screen.note(&format!(
-            "skipped hidden files and folders: {hidden_count}; --hidden uploads them too"
-        ));
-    }
+    filter.note_hidden_files();
     Ok(tally)
 }
 
@@ -269,6 +282,11 @@ fn check_paths(paths: &[PathBuf]) -> Result<(), CommandError> {
         ));
     }
     for path in paths.iter().filter(|path| !is_standard_input(path)) {
+        if path.to_string_lossy().starts_with(SCHEME) {
+            return Err(CommandError::Usage(
+                "`put` takes paths on this machine; name the bucket with --to, or use `cp`".into(),
+            ));
+        }
         std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
     }
     Ok(())
@@ -298,14 +316,14 @@ async fn upload_as_blobs(
                 if matches!(error, CommandError::Unreachable(_)) {
                     is_reachable.set(false);
                 }
-                screen.note(&error.to_string());
+                screen.error(&error.to_string());
                 tally.add(error);
                 continue;
             }
         };
         print_link(screen, &upload)?;
         if let Err(error) = upload.blob.check_copies(options) {
-            screen.note(&error.to_string());
+            screen.error(&error.to_string());
             tally.add(error);
         }
         first_expiry = first_expiry.or(upload.blob.until);
@@ -425,11 +443,15 @@ async fn upload_one(
         Some(path) => Content::File(path.clone()),
         None => Content::StandardInput,
     };
+    let mut headers = thumbnail_headers(screen, options, source).await;
+    if !options.may_replace {
+        headers.push(("if-none-match", "*".to_owned()));
+    }
     let upload = Upload {
         method,
         route,
         content,
-        headers: thumbnail_headers(screen, options, source).await,
+        headers,
         wait: Duration::from_secs(options.timeout),
         progress: Rc::new(move |sent| progress.set_position(sent)),
     };
@@ -446,10 +468,10 @@ async fn upload_one(
 fn with_path(error: CommandError, source: &UploadSource) -> CommandError {
     match (&source.path, error) {
         (Some(path), CommandError::Failed(text)) => {
-            CommandError::Failed(format!("{}: {text}", path.display()))
+            CommandError::Failed(printable(&format!("{}: {text}", path.display())))
         }
         (Some(path), CommandError::Undecided(text)) => {
-            CommandError::Undecided(format!("{}: {text}", path.display()))
+            CommandError::Undecided(printable(&format!("{}: {text}", path.display())))
         }
         (_, error) => error,
     }

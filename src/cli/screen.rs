@@ -73,7 +73,12 @@ impl Screen {
 
     /// Prints a message for people to standard error. Ignores write errors.
     pub(crate) fn note(&self, text: &str) {
-        self.with_bars_hidden(|| writeln!(Output::Error.open(), "gossip-cdn: {text}").ok());
+        self.with_bars_hidden(|| writeln!(Output::Error.open(), "{text}").ok());
+    }
+
+    /// Prints an error to standard error. Only errors begin with the program's name.
+    pub(crate) fn error(&self, text: &str) {
+        self.note(&format!("gossip-cdn: {text}"));
     }
 
     /// Prints a message as [`Self::note`] does, unless an earlier call has printed the same one.
@@ -175,6 +180,31 @@ pub(crate) fn table(rows: &[Vec<String>]) -> String {
 /// Returns the first row of a [`table`], with these column titles.
 pub(crate) fn header_row(titles: &[&str]) -> Vec<String> {
     titles.iter().copied().map(String::from).collect()
+}
+
+/// Formats rows as a [`table`] under these column titles. Without rows, the text is empty.
+pub(crate) fn titled_table(titles: &[&str], mut rows: Vec<Vec<String>>) -> String {
+    if !rows.is_empty() && !titles.is_empty() {
+        rows.insert(0, header_row(titles));
+    }
+    table(&rows)
+}
+
+/// Formats pairs of a label and a value, one on each line.
+pub(crate) fn labelled(fields: Vec<(&str, String)>) -> String {
+    let mut rows = Vec::new();
+    for (label, value) in fields {
+        rows.push(vec![label.to_owned(), value]);
+    }
+    table(&rows)
+}
+
+/// Shortens a time in RFC 3339 to whole seconds. Returns a dash if there is no time.
+pub(crate) fn to_the_second(time: Option<&str>) -> String {
+    match time.and_then(|time| time.split_once('.')) {
+        Some((seconds, _)) => format!("{seconds}Z"),
+        None => time.unwrap_or("-").to_owned(),
+    }
 }
 
 /// Formats a number of bytes for people.

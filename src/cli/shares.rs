@@ -18,11 +18,12 @@ use gossip_cdn_schema::time::Span;
 use percent_encoding::percent_decode_str;
 use serde_json::json;
 
+use super::access_keys::names::link_id;
 use super::address::{BlobName, share_token, split_link};
 use super::client::{Client, collect, with_query};
 use super::error::{CommandError, Tally};
 use super::files::Operand;
-use super::files::key_ref::KeyRef;
+use super::files::key_ref::{KeyRef, SCHEME};
 use super::screen::{Screen, bytes, header_row, printable, table};
 use super::{Connection, Outcome};
 
@@ -71,9 +72,9 @@ enum ShareCommand {
 /// Arguments of `share revoke`.
 #[derive(Debug, Args)]
 struct RevokeArgs {
-    /// The link, or its id from `share ls`
-    #[arg(value_name = "LINK|ID", value_parser = revocation_path)]
-    route: String,
+    /// The link, or its name or id from `share ls`
+    #[arg(value_name = "LINK|NAME|ID")]
+    link: String,
     #[command(flatten)]
     connection: Connection,
 }
@@ -88,7 +89,7 @@ enum Target {
 /// Parses the argument of `share`: a path in a bucket, an id or a link. The host in a link is
 /// ignored, because the command's own node creates the new link.
 fn parse_target(text: &str) -> Result<Target, String> {
-    let is_link = text.contains("://");
+    let is_link = text.contains("://") && !text.starts_with(SCHEME);
     if is_link {
         let names_version = text
             .split(['?', '&'])
@@ -129,9 +130,8 @@ fn bucket_path_in_link(link: &str) -> Option<String> {
     ))
 }
 
-/// Parses the argument of `share revoke`, a link or its id, and returns the API path at which that
-/// link is revoked.
-fn revocation_path(text: &str) -> Result<String, &'static str> {
+/// Returns the API path at which a link is revoked. `text` is the link, its id or its name.
+async fn revocation_path(client: &Client, text: &str) -> Result<String, CommandError> {
     if let Ok(id) = text.parse::<LinkId>() {
         return Ok(format!("/-/links/{id}"));
     }
@@ -141,7 +141,12 @@ fn revocation_path(text: &str) -> Result<String, &'static str> {
     {
         return Ok(format!("/-/shares/{token}"));
     }
-    Err("expected an id from `gossip-cdn share ls`, or a complete shared link with its ?share=")
+    if text.contains("://") {
+        let why = "expected a complete shared link with its ?share=, or a name or id from \
+                   `gossip-cdn share ls`";
+        return Err(CommandError::Usage(why.into()));
+    }
+    Ok(format!("/-/links/{}", link_id(client, text).await?))
 }
 
 /// Runs `share` or one of its subcommands.
@@ -340,7 +345,8 @@ async fn is_empty_folder(client: &Client, target: &Target) -> bool {
 /// Runs `share revoke`: makes one link stop working.
 async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
-    client.perform(Method::DELETE, &arguments.route).await?;
+    let route = revocation_path(&client, &arguments.link).await?;
+    client.perform(Method::DELETE, &route).await?;
     screen.note("The link is revoked. Other links to the same file or folder still work.");
     screen.show(&json!({ "revoked": true }), "")?;
     Ok(Tally::default())

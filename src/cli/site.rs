@@ -343,7 +343,7 @@ fn report_rollout(screen: &Screen, rollout: &RolloutResponse) -> Tally {
             "these nodes do not serve it yet: {}; their logs and `doctor` say why",
             rollout.pending.join(", ")
         ));
-        screen.note(&warning);
+        screen.error(&warning);
         tally.add(CommandError::Undecided(warning));
     }
     tally

@@ -37,12 +37,12 @@ pub(crate) fn print(text: &[u8]) -> i32 {
 
 /// Prints a message to standard error. Ignores write errors.
 pub(crate) fn note(message: &dyn Display) {
-    write(Output::Error, format!("gossip-cdn: {message}\n").as_bytes()).ok();
+    write(Output::Error, format!("{message}\n").as_bytes()).ok();
 }
 
 /// Prints `error` to standard error, and returns `exit_code`.
 pub(crate) fn fail(error: &dyn Display, exit_code: i32) -> i32 {
-    note(error);
+    note(&format_args!("gossip-cdn: {error}"));
     exit_code
 }
 

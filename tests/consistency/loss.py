@@ -82,7 +82,7 @@ def check_alert(node, since):
     print(f"  after {now() - since:.1f} s, these alerts fire: {', '.join(firing())}")
     expect(now() - since <= LIMIT, f"that took more than {LIMIT} s")
     counted = int(query('max(gossip_cdn_files{state="lost"})')[0]["value"][1])
-    listed = len(node.output("ls", "--lost").splitlines())
+    listed = len(node.output("ls", "--lost").splitlines()[1:])
     expect(counted == listed, f"Prometheus counts {counted} lost files, but the node lists {listed}")
 
 

@@ -165,7 +165,7 @@ def check_loss(survivors, victim):
     expect(ended.returncode == 1 and "lost" in said, "doctor does not report the loss")
     listed, listing = timed(lambda: survivors[0].output("ls", "--lost"))
     print(f"ls --lost takes {listing:.1f} s")
-    expect({row.split(f" {BUCKET}/")[1] for row in listed.splitlines()} == set(DOOMED), f"ls --lost says:\n{listed}")
+    expect({row.split(f" {BUCKET}/")[1] for row in listed.splitlines()[1:]} == set(DOOMED), f"ls --lost says:\n{listed}")
     return seconds
 
 

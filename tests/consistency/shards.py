@@ -86,7 +86,7 @@ def three_lost(cluster, _):
         node.destroy()
     reader = cluster.nodes[0]
     wait_until("three nodes are dead", lambda: reader.status()["live_members"] == 3)
-    listed = {"/" + line.removesuffix("encrypted").split()[-1] for line in reader.output("ls", "--lost").splitlines()}
+    listed = {"/" + line.removesuffix("encrypted").split()[-1] for line in reader.output("ls", "--lost").splitlines()[1:]}
     with ThreadPoolExecutor(16) as pool:
         refused = set(pool.map(lambda path: None if is_read(reader, path, "?stale") else path, paths)) - {None}
     expect(listed == refused and listed, f"the list of lost files is wrong about {listed ^ refused}")

@@ -3,8 +3,10 @@
 pub(crate) mod cli;
 mod cli_access;
 mod cli_buckets;
+mod cli_copies;
 mod cli_downloads;
 mod cli_files;
+mod cli_habits;
 mod cli_inspection;
 mod cli_messages;
 mod cli_trash;

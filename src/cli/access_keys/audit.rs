@@ -8,14 +8,15 @@ use serde_json::json;
 
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
-use crate::screen::{Screen, printable, table};
+use crate::files::key_ref::path_text;
+use crate::screen::{Screen, printable, table, to_the_second};
 use crate::{Connection, Outcome};
 
 /// Arguments of `access`.
 #[derive(Debug, Args)]
 pub(super) struct AccessArgs {
     /// Only what may reach this bucket or folder
-    #[arg(value_name = "BUCKET[/PREFIX]")]
+    #[arg(value_name = "BUCKET[/PREFIX]", value_parser = path_text)]
     path: Option<String>,
     /// Only what this key has made, or a key that it has issued
     #[arg(long, value_name = "KEY")]
@@ -34,6 +35,7 @@ pub(super) struct AccessArgs {
 #[derive(Debug, Args)]
 pub(super) struct AuditArgs {
     /// Only entries about this bucket, folder, file or GUID
+    #[arg(value_parser = path_text)]
     path: Option<String>,
     /// Only entries of this key or person
     #[arg(long, value_name = "KEY")]
@@ -103,14 +105,6 @@ pub(super) fn grant_table(grants: &[GrantResponse]) -> String {
         ]);
     }
     table(&rows)
-}
-
-/// Shortens a time in RFC 3339 by its milliseconds. A missing time is a dash.
-pub(super) fn to_the_second(time: Option<&str>) -> String {
-    match time.and_then(|time| time.split_once('.')) {
-        Some((seconds, _)) => format!("{seconds}Z"),
-        None => time.unwrap_or("-").to_owned(),
-    }
 }
 
 /// Runs `audit`: prints the latest entries of the audit trail, the oldest first.

@@ -9,6 +9,7 @@ use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
 
 use super::audit::{grant_table, made_by};
+use super::names::key_id;
 use super::variables_of;
 use crate::client::Client;
 use crate::error::Tally;
@@ -19,9 +20,9 @@ use crate::{Connection, Outcome};
 /// Arguments of `key revoke`.
 #[derive(Debug, Args)]
 pub(super) struct RevokeArgs {
-    /// Key ids, as shown by `gossip-cdn key ls`
-    #[arg(required = true, value_name = "ID")]
-    ids: Vec<String>,
+    /// Keys by their names or ids, as shown by `gossip-cdn key ls`
+    #[arg(required = true, value_name = "KEY")]
+    keys: Vec<String>,
     /// Also revoke the keys that they have issued, and so on, without asking
     #[arg(long)]
     with_issued: bool,
@@ -32,8 +33,8 @@ pub(super) struct RevokeArgs {
 /// Arguments of `key rotate`.
 #[derive(Debug, Args)]
 pub(super) struct RotateArgs {
-    /// The key's id, as shown by `gossip-cdn key ls`
-    id: String,
+    /// The key's name or id, as shown by `gossip-cdn key ls`
+    key: String,
     /// How long the old key still works
     #[arg(long, value_name = "TIME", default_value = "24h")]
     overlap: Span,
@@ -45,8 +46,12 @@ pub(super) struct RotateArgs {
 /// among that. A revocation never waits for this list, which needs a majority.
 pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
-    let mut tally = revoke_all(screen, &client, &arguments.ids).await?;
-    for id in &arguments.ids {
+    let mut ids = Vec::new();
+    for word in &arguments.keys {
+        ids.push(key_id(&client, word).await?);
+    }
+    let mut tally = revoke_all(screen, &client, &ids).await?;
+    for id in &ids {
         let id_text = printable(id);
         let grants = match made_by(&client, id).await {
             Ok(grants) => grants,
@@ -87,10 +92,8 @@ async fn revoke_all(screen: &Screen, client: &Client, ids: &[String]) -> Outcome
 pub(super) async fn rotate(screen: &Screen, arguments: RotateArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let seconds = arguments.overlap.0.as_secs();
-    let path = format!(
-        "/-/keys/{}/rotation?overlap={seconds}",
-        escaped(&arguments.id)
-    );
+    let id = key_id(&client, &arguments.key).await?;
+    let path = format!("/-/keys/{}/rotation?overlap={seconds}", escaped(&id));
     let key: Verbatim<AccessKeyResponse> = client.change(Method::POST, &path).await?;
     screen.show(&key.json, &variables_of(&key.read))?;
     screen.note(

@@ -10,7 +10,9 @@ use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::setup::Setup;
 use serde_json::json;
 
+use super::names::key_id;
 use crate::error::{CommandError, Tally};
+use crate::files::key_ref::path_text;
 use crate::files::remove::delete;
 use crate::screen::{Screen, Verbatim, printable, table};
 use crate::{Connection, Outcome};
@@ -65,13 +67,13 @@ pub(super) enum Section {
 
 #[derive(Debug, Args)]
 pub(super) struct ExplainArgs {
-    /// The id of a key, role/NAME, or '*' for a client without a key
-    #[arg(value_name = "ID")]
+    /// The name or id of a key, role/NAME, or '*' for a client without a key
+    #[arg(value_name = "KEY")]
     who: String,
     /// An action of a policy, such as s3:GetObject
     action: String,
     /// The object or the bucket [default: the whole node]
-    #[arg(value_name = "BUCKET[/KEY]")]
+    #[arg(value_name = "BUCKET[/KEY]", value_parser = path_text)]
     path: Option<String>,
     #[command(flatten)]
     connection: Connection,
@@ -186,8 +188,12 @@ fn rows(section: Section, setup: Setup) -> Vec<Vec<String>> {
 /// Prints whether a key may do something, and what decides that.
 pub(super) async fn explain(screen: &Screen, arguments: ExplainArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
+    let mut who = arguments.who;
+    if who != "*" && !who.starts_with("role/") {
+        who = key_id(&client, &who).await?;
+    }
     let query = form_urlencoded::Serializer::new(String::new())
-        .append_pair("who", &arguments.who)
+        .append_pair("who", &who)
         .append_pair("action", &arguments.action)
         .append_pair("path", &arguments.path.unwrap_or_default())
         .finish();

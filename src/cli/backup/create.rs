@@ -444,7 +444,7 @@ fn report_gaps(screen: &Screen, manifest: &Manifest) -> Outcome {
     if !manifest.is_current {
         let message = "the node has not caught up with a majority of the voters, so the backup \
                        may lack recent writes; see `gossip-cdn doctor`";
-        screen.note(message);
+        screen.error(message);
         tally.add(CommandError::Failed(message.to_owned()));
     }
     if manifest.unreadable > 0 {
@@ -454,7 +454,7 @@ fn report_gaps(screen: &Screen, manifest: &Manifest) -> Outcome {
              --lost` and `gossip-cdn data scrub`. This generation displaces no complete one",
             counted(manifest.unreadable, "file")
         );
-        screen.note(&message);
+        screen.error(&message);
         tally.add(CommandError::Failed(message));
     }
     Ok(tally)

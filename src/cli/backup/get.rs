@@ -21,6 +21,7 @@ use super::folder::{Scratch, create_private_dir, verify_piece};
 use super::source::{Source, SourceArgs, folder_prefix};
 use crate::Outcome;
 use crate::error::{CommandError, Tally};
+use crate::files::key_ref::path_text;
 use crate::get::folder::safe_path;
 use crate::screen::{Screen, printable};
 
@@ -31,7 +32,7 @@ pub(super) struct ExtractArgs {
     #[arg(value_name = "DIR|URL")]
     backup: PathBuf,
     /// The file, folder or bucket, as `backup ls` shows it; `/` stands for all files
-    #[arg(value_name = "BUCKET/PATH")]
+    #[arg(value_name = "BUCKET/PATH", value_parser = path_text)]
     path: String,
     /// The file to create, or the folder to write into
     #[arg(short, long, value_name = "FILE|DIR/")]
@@ -83,10 +84,10 @@ pub(super) async fn run(screen: &Screen, arguments: ExtractArgs) -> Outcome {
         match extract(file, &pieces, &draft, &destination) {
             Ok(path) => {
                 let path = path.display().to_string();
-                screen.show(&json!({ "path": path }), &path)?;
+                screen.show(&json!({ "path": path }), &printable(&path))?;
             }
             Err(error) => {
-                screen.note(&format!("{}: {error}", printable(&file.path)));
+                screen.error(&printable(&format!("{}: {error}", file.path)));
                 tally.add(error);
             }
         }

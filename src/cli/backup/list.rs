@@ -10,6 +10,7 @@ use super::generation::Generation;
 use super::source::{Backup, Source, SourceArgs};
 use crate::Outcome;
 use crate::error::Tally;
+use crate::files::key_ref::path_text;
 use crate::screen::{Screen, bytes, header_row, printable, table};
 
 /// Arguments of `backup ls`.
@@ -20,7 +21,7 @@ pub(super) struct ListArgs {
     backup: PathBuf,
     /// List the files in this bucket or folder; `blobs` has those outside buckets, and `/` has all.
     /// Without a path and without --at, the generations are listed
-    #[arg(value_name = "BUCKET/PATH")]
+    #[arg(value_name = "BUCKET/PATH", value_parser = path_text)]
     path: Option<String>,
     #[command(flatten)]
     source: SourceArgs,

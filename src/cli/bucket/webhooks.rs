@@ -11,6 +11,7 @@ use serde_json::json;
 
 use crate::client::collect;
 use crate::error::{CommandError, Tally};
+use crate::files::key_ref::path_text;
 use crate::screen::{Screen, Verbatim, header_row, printable, table};
 use crate::{Connection, Outcome};
 
@@ -48,7 +49,7 @@ pub(crate) struct SetArgs {
     max_waiting: Option<u64>,
     /// Let the admins of this bucket send its events here, which otherwise needs an admin of the
     /// network; can be repeated, and replaces the earlier list
-    #[arg(long = "bucket", value_name = "BUCKET")]
+    #[arg(long = "bucket", value_name = "BUCKET", value_parser = path_text)]
     buckets: Vec<String>,
     #[command(flatten)]
     connection: Connection,

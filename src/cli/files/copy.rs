@@ -1,5 +1,5 @@
 //! The commands `cp` and `mv`. Between buckets they use S3's CopyObject, so no bytes pass through
-//! the client.
+//! the client. `cp` also copies to and from this machine; [`super::sides`] tells which is meant.
 //!
 //! 1. A file is replaced only with `--force`. A file with the same content counts as the copy, so
 //!    that a command that was interrupted can be repeated.
@@ -10,6 +10,8 @@
 //! 4. A copy keeps the ACL `private`. Only a move within a bucket also keeps `public-read`.
 //! 5. A folder goes into another folder under its own name, as a file does. Only `--merge` mixes
 //!    the files of two folders.
+
+use std::path::PathBuf;
 
 use awc::http::{Method, StatusCode, header};
 use awc::{ClientRequest, ClientResponse};
@@ -23,10 +25,13 @@ use gossip_cdn_schema::keys::{base_name, is_folder, path_of};
 use serde_json::json;
 
 use super::key_ref::KeyRef;
+use super::sides::{Side, Sides, bucket_path};
 use super::{AT_ONCE, Amount, Operand, announce, resolve_in_own_network};
 use crate::address::BlobName;
 use crate::client::{Client, collect};
 use crate::error::{CommandError, Tally};
+use crate::get::copy::{Download, is_local_folder};
+use crate::put::copy::LocalCopy;
 use crate::remote::{self, S3Error, escaped_path, parse_xml, text_of, with_retries};
 use crate::screen::{Screen, printable};
 use crate::{Connection, Outcome};
@@ -34,26 +39,66 @@ use crate::{Connection, Outcome};
 /// Arguments of `cp` and `mv`.
 #[derive(Debug, Args)]
 pub struct CopyArgs {
-    /// BUCKET/PATH of a file or folder, or the id or link of a file
-    source: Operand,
-    /// The new BUCKET/PATH. A file or folder keeps its name if this is a bucket or a folder, or
-    /// ends in /
-    destination: KeyRef,
+    /// BUCKET/PATH of a file or folder, or the id or link of a file. For `cp` also a path on this
+    /// machine, or - for standard input
+    #[arg(required = true, value_name = "SOURCE")]
+    sources: Vec<String>,
+    /// The new BUCKET/PATH. For `cp` also a path on this machine, or - for standard output. A file
+    /// or folder keeps its name if this is a bucket or a folder, or ends in /
+    destination: String,
+    #[command(flatten)]
+    options: CopyOptions,
+    #[command(flatten)]
+    connection: Connection,
+}
+
+/// The flags of `cp` and `mv`.
+#[derive(Debug, Clone, Copy, Args)]
+pub(crate) struct CopyOptions {
     /// Take all files in a folder; they keep their paths below it
     #[arg(short, long)]
-    recursive: bool,
+    pub(crate) recursive: bool,
     /// With -r: put the folder's files directly into the destination, even if that exists. An
     /// interrupted command needs it to resume only if it gave the folder a new name
     #[arg(short = 'T', long, requires = "recursive")]
-    merge: bool,
+    pub(crate) merge: bool,
     /// Replace files that have other content
     #[arg(short, long)]
-    force: bool,
+    pub(crate) force: bool,
     /// Only list the files and where they would go
     #[arg(long)]
-    dry_run: bool,
-    #[command(flatten)]
-    connection: Connection,
+    pub(crate) dry_run: bool,
+    /// With -r: also upload the hidden files of a folder on this machine, such as .env and .git
+    #[arg(long, requires = "recursive")]
+    pub(crate) hidden: bool,
+}
+
+impl CopyOptions {
+    /// Returns the last line of a copy to or from this machine.
+    pub(crate) fn summary(self, total: Amount) -> String {
+        let verb = if self.dry_run { "would copy" } else { "copied" };
+        format!("{verb} {total}")
+    }
+}
+
+/// Reports a copied file in JSON. As text, only a dry run prints it.
+pub(crate) fn report_copy(
+    screen: &Screen,
+    options: CopyOptions,
+    from: &str,
+    to: &str,
+    size: u64,
+) -> Result<(), CommandError> {
+    let text = if options.dry_run {
+        printable(&format!("{from} -> {to}"))
+    } else {
+        String::new()
+    };
+    announce(
+        screen,
+        &json!({ "from": from, "to": to, "size": size }),
+        &text,
+    )
 }
 
 /// What becomes of the files that were copied.
@@ -81,44 +126,75 @@ struct PlannedCopy {
 
 struct Copier<'a> {
     screen: &'a Screen,
-    client: Client,
+    client: &'a Client,
     originals: Originals,
-    force: bool,
-    dry_run: bool,
+    options: CopyOptions,
 }
 
-/// Runs `cp` or `mv`. Lists all files first, and then copies several at a time.
+/// The source and the destination of a copy, after their sides were found.
+enum Direction {
+    Up(PathBuf, KeyRef),
+    Down(Operand, PathBuf),
+    Across(Operand, KeyRef),
+}
+
+/// Runs `cp` or `mv`. Nothing is copied until all operands are understood.
 pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Originals) -> Outcome {
     let CopyArgs {
-        source,
+        sources,
         destination,
-        recursive,
-        merge,
-        force,
-        dry_run,
+        options,
         connection,
     } = arguments;
-    let client = connection.client().await?;
-
-    // If an existing folder were mistaken for a new name, `--force` would replace its files.
-    let must_be_certain = recursive && force && !merge;
-    let destination = resolve_destination(&client, destination, must_be_certain).await?;
-    let plan = match &source {
-        Operand::Blob(name) => plan_blob(&client, name, &destination).await?,
-        Operand::Path(path) if recursive => {
-            plan_recursively(screen, &client, path, &destination, merge).await?
-        }
-        Operand::Path(path) => plan_file(&client, path, &destination).await?,
-    };
-
+    let client = &connection.client().await?;
     let copier = Copier {
         screen,
         client,
         originals,
-        force,
-        dry_run,
+        options,
     };
-    copier.perform_all(&plan).await
+    let mut directions = Vec::new();
+    for source in &sources {
+        let direction = copier.direction(source, &destination).await?;
+        let goes_into_folder = match &direction {
+            Direction::Up(_, to) | Direction::Across(_, to) => is_folder(&to.key),
+            Direction::Down(_, to) => is_local_folder(to),
+        };
+        if sources.len() > 1 && !goes_into_folder {
+            return Err(CommandError::Usage(
+                "several sources need a folder as their destination; end it with a slash".into(),
+            ));
+        }
+        directions.push(direction);
+    }
+
+    let mut tally = Tally::default();
+    for direction in &directions {
+        let outcome = match direction {
+            Direction::Up(from, to) => {
+                let upload = LocalCopy {
+                    screen,
+                    client,
+                    options,
+                };
+                Box::pin(upload.run(from, to)).await
+            }
+            Direction::Down(from, to) => {
+                let download = Download {
+                    screen,
+                    client,
+                    options,
+                };
+                Box::pin(download.run(from, to)).await
+            }
+            Direction::Across(from, to) => Box::pin(copier.copy_stored(from, to)).await,
+        };
+        match outcome {
+            Ok(errors) => tally = tally.and(errors),
+            Err(error) => tally.go_on(screen, Err(error))?,
+        }
+    }
+    Ok(tally)
 }
 
 /// Adds a final slash to the destination if it is an existing folder. Fails if its bucket does not
@@ -143,13 +219,18 @@ async fn resolve_destination(
             ))))
         }
         Ok(false) | Err(CommandError::Denied(_)) => Ok(destination),
+        Err(CommandError::NotFound(_)) => Err(CommandError::NotFound(printable(&format!(
+            "there is no bucket {0}; `gossip-cdn bucket create {0}` makes it, and ./{0} is a path \
+             on this machine",
+            destination.bucket
+        )))),
         Err(error) => Err(error.about(&destination.bucket)),
     }
 }
 
 /// Returns the path for the copy of a single file: `file_name` inside `destination` if that is a
 /// folder, and otherwise `destination` itself.
-fn target_file(destination: &KeyRef, file_name: &str) -> Result<KeyRef, CommandError> {
+pub(crate) fn target_file(destination: &KeyRef, file_name: &str) -> Result<KeyRef, CommandError> {
     let key = if is_folder(&destination.key) {
         format!("{}{file_name}", destination.key)
     } else {
@@ -344,9 +425,60 @@ async fn plan_blob(
 }
 
 impl Copier<'_> {
+    /// Finds out where `source` and `destination` are.
+    async fn direction(&self, source: &str, destination: &str) -> Result<Direction, CommandError> {
+        let CopyOptions {
+            recursive,
+            merge,
+            force,
+            ..
+        } = self.options;
+        let client = self.client;
+        let sides = Sides { client, force };
+        // If an existing folder were mistaken for a new name, `--force` would replace its files.
+        let must_be_certain = recursive && force && !merge;
+        let resolve =
+            async || resolve_destination(client, bucket_path(destination)?, must_be_certain).await;
+        let no_local_move = CommandError::Usage(
+            "`mv` moves only stored files; to or from this machine, use `gossip-cdn cp`".into(),
+        );
+        let is_move = self.originals == Originals::Delete;
+
+        let from = match sides.source(source, destination).await? {
+            Side::Local(_) if is_move => return Err(no_local_move),
+            Side::Local(from) => return Ok(Direction::Up(from, resolve().await?)),
+            Side::Stored(from) => from,
+        };
+        match sides.destination(destination, source).await? {
+            Side::Local(_) if is_move => Err(no_local_move),
+            Side::Local(to) => Ok(Direction::Down(from, to)),
+            Side::Stored(_) => Ok(Direction::Across(from, resolve().await?)),
+        }
+    }
+
+    /// Copies or moves a stored file or folder. Lists all files first.
+    async fn copy_stored(&self, source: &Operand, destination: &KeyRef) -> Outcome {
+        let Self {
+            screen,
+            client,
+            options,
+            ..
+        } = *self;
+        let plan = match source {
+            Operand::Blob(name) => plan_blob(client, name, destination).await?,
+            Operand::Path(path) if options.recursive => {
+                plan_recursively(screen, client, path, destination, options.merge).await?
+            }
+            Operand::Path(path) => plan_file(client, path, destination).await?,
+        };
+        self.perform_all(&plan).await
+    }
+
     /// Copies or moves all planned files, several at a time. Prints the total even if an error ends
     /// the command early.
     async fn perform_all(&self, plan: &[PlannedCopy]) -> Outcome {
+        let total_size = plan.iter().map(|copy| copy.size).sum();
+        let bar = self.screen.bar("all files", Some(total_size));
         let mut results = stream::iter(plan)
             .map(|copy| self.perform(copy))
             .buffer_unordered(AT_ONCE);
@@ -355,7 +487,10 @@ impl Copier<'_> {
         let mut fatal_error = None;
         while let Some(result) = results.next().await {
             match result {
-                Ok(size) => total.add(size),
+                Ok(size) => {
+                    total.add(size);
+                    bar.inc(size);
+                }
                 // `go_on` prints and records the error, and returns it only if it is fatal.
                 Err(error) => fatal_error = tally.go_on(self.screen, Err(error)).err(),
             }
@@ -364,10 +499,11 @@ impl Copier<'_> {
             }
         }
 
+        bar.finish_and_clear();
         let verb = match self.originals {
-            Originals::Keep if self.dry_run => "would copy",
+            Originals::Keep if self.options.dry_run => "would copy",
             Originals::Keep => "copied",
-            Originals::Delete if self.dry_run => "would move",
+            Originals::Delete if self.options.dry_run => "would move",
             Originals::Delete => "moved",
         };
         self.screen.note(&format!("{verb} {total}"));
@@ -386,19 +522,19 @@ impl Copier<'_> {
         self.ensure_copied(copy)
             .await
             .map_err(|error| error.about(&printable(&from)))?;
-        if !self.dry_run && self.originals == Originals::Delete {
+        if !self.options.dry_run && self.originals == Originals::Delete {
             self.delete_source(copy).await.map_err(|error| {
                 error.about(&printable(&format!("{from} was copied, but not deleted")))
             })?;
         }
 
-        let text = if self.dry_run {
-            printable(&format!("{from} -> {}", copy.to))
-        } else {
-            String::new()
-        };
-        let result = json!({ "from": from, "to": copy.to.to_string(), "size": copy.size });
-        announce(self.screen, &result, &text)?;
+        report_copy(
+            self.screen,
+            self.options,
+            &from,
+            &copy.to.to_string(),
+            copy.size,
+        )?;
         Ok(copy.size)
     }
 
@@ -429,11 +565,11 @@ impl Copier<'_> {
             }
             return Ok(());
         }
-        if self.dry_run {
+        if self.options.dry_run {
             self.check_destination(copy).await?;
             return Ok(());
         }
-        if self.force && self.originals == Originals::Delete {
+        if self.options.force && self.originals == Originals::Delete {
             // A forced write has no condition, so check that the destination is not the source of
             // a move in the opposite direction. The two moves could delete both files.
             self.check_destination(copy).await?;
@@ -444,7 +580,7 @@ impl Copier<'_> {
             Source::Blob { id, is_encrypted } => self.copy_blob(*id, *is_encrypted, copy).await,
         };
         // The file in the way may be the copy that an interrupted run has made.
-        let is_in_the_way = !self.force && matches!(result, Err(CommandError::Conflict(_)));
+        let is_in_the_way = !self.options.force && matches!(result, Err(CommandError::Conflict(_)));
         if is_in_the_way && self.check_destination(copy).await? {
             return Ok(());
         }
@@ -456,7 +592,7 @@ impl Copier<'_> {
     /// Returns `true` if it has the same content and can serve as the copy. Returns `false` if no
     /// file is visible there, or if `--force` may replace it. Fails with a conflict otherwise.
     async fn check_destination(&self, copy: &PlannedCopy) -> Result<bool, CommandError> {
-        let page = match copy.to.file(&self.client).await {
+        let page = match copy.to.file(self.client).await {
             Ok(page) => page,
             Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)) => {
                 return Ok(false);
@@ -476,7 +612,7 @@ impl Copier<'_> {
                 "is an older file with the same content; keep it, and remove the source with \
                  `gossip-cdn rm`"
             }
-            None if self.force => return Ok(false),
+            None if self.options.force => return Ok(false),
             None => "exists already; --force replaces it",
         };
         let message = format!("{} {problem}", copy.to);
@@ -495,7 +631,7 @@ impl Copier<'_> {
             if let Some(acl) = acl {
                 request = request.insert_header((OWN_ACL, acl));
             }
-            if !self.force {
+            if !self.options.force {
                 request = request.insert_header((header::IF_NONE_MATCH, "*"));
             }
             remote::success("the node", copy.size, request.send_body("")).await
@@ -512,7 +648,7 @@ impl Copier<'_> {
         is_encrypted: bool,
         copy: &PlannedCopy,
     ) -> Result<(), CommandError> {
-        let client = &self.client;
+        let client = self.client;
         let request = client
             .read(&format!("/blobs/{id}"))
             .insert_header((header::IF_MATCH, copy.etag.as_str()));
@@ -526,7 +662,7 @@ impl Copier<'_> {
                 upload = upload.insert_header((name, value));
             }
         }
-        if !self.force {
+        if !self.options.force {
             upload = upload.insert_header((header::IF_NONE_MATCH, "*"));
         }
 

@@ -135,11 +135,14 @@ impl Deletion {
         let mut changed_files = 0_u64;
         let mut first_error = None;
         let mut trashed_at = Vec::new();
+        let total_size = self.files.iter().map(|file| file.size).sum();
+        let bar = screen.bar("deleting", Some(total_size));
         for batch in self.files.chunks(AT_ONCE) {
             let requests = batch
                 .iter()
                 .map(|file| self.delete_if_unchanged(client, file));
             for (file, result) in batch.iter().zip(join_all(requests).await) {
+                bar.inc(file.size);
                 let path = self.path(file);
                 match result {
                     Ok(FileState::Gone(undo)) => {
@@ -165,6 +168,7 @@ impl Deletion {
             }
         }
 
+        bar.finish_and_clear();
         if deleted.files > 0 {
             screen.note(&self.summary(deleted));
         }

@@ -4,19 +4,19 @@ use clap::Args;
 use gossip_cdn_schema::blobs::{HoldersResponse, Versions};
 use serde::de::DeserializeOwned;
 
-use crate::address::BlobName;
+use super::Operand;
 use crate::credentials::Staleness;
 use crate::error::{CommandError, Tally};
 use crate::screen::blobs::name_of;
-use crate::screen::{Screen, Verbatim, bytes, printable, table};
+use crate::screen::{Screen, Verbatim, bytes, printable, titled_table};
 use crate::{Connection, Outcome};
 
 /// Arguments of commands about one blob.
 #[derive(Debug, Args)]
 pub struct BlobArgs {
-    /// Id or link of the blob
-    #[arg(value_name = "ID|LINK")]
-    blob: BlobName,
+    /// The file, by its path, its id or its link
+    #[arg(value_name = "BUCKET/PATH|ID|LINK")]
+    file: Operand,
     #[command(flatten)]
     staleness: Staleness,
     #[command(flatten)]
@@ -27,10 +27,11 @@ impl BlobArgs {
     /// Requests `/blobs/ID/RESOURCE` from the node in the blob's link, or else from the node of the
     /// connection.
     async fn fetch<T: DeserializeOwned>(self, resource: &str) -> Result<Verbatim<T>, CommandError> {
-        let names = std::slice::from_ref(&self.blob);
-        let client = self.connection.reader(names, &[]).await?;
-        let client = client.reading(self.staleness.stale);
-        let blob = client.resolve(&self.blob).await?;
+        let (client, name) = self
+            .file
+            .into_reader(self.connection, self.staleness.stale)
+            .await?;
+        let blob = client.resolve(&name).await?;
         let route = format!("/blobs/{}/{resource}", blob.id);
         client.of(&blob).json(&route).await
     }
@@ -57,7 +58,8 @@ pub(crate) async fn versions(screen: &Screen, arguments: BlobArgs) -> Outcome {
             name,
         ]);
     }
-    screen.show(&response.json, &table(&rows))?;
+    let titles = ["ROLE", "VERSION", "SIZE", "TYPE", "NAME"];
+    screen.show(&response.json, &titled_table(&titles, rows))?;
     screen.note(&printable(&response.read.reason));
     Ok(Tally::default())
 }
@@ -77,12 +79,12 @@ pub(crate) async fn holders(screen: &Screen, arguments: BlobArgs) -> Outcome {
         .into_iter()
         .map(|holder| vec![holder.id, holder.address])
         .collect();
-    screen.show(&response.json, &table(&rows))?;
+    let count = rows.len();
+    screen.show(&response.json, &titled_table(&["ID", "ADDRESS"], rows))?;
     let version = printable(&version);
     screen.note(&format!(
-        "{} of {members} live members are known to hold version {version}; {asked} other nodes \
-         were queried",
-        rows.len()
+        "{count} of {members} live members are known to hold version {version}; {asked} other \
+         nodes were queried"
     ));
     Ok(Tally::default())
 }

@@ -5,12 +5,29 @@ use std::str::FromStr;
 
 use gossip_cdn_model::object::Object;
 use gossip_cdn_schema::buckets::KeysResponse;
-use gossip_cdn_schema::keys::is_folder;
+use gossip_cdn_schema::keys::{is_folder, path_of};
 
 use super::pages::Pages;
+use crate::address::BlobName;
 use crate::client::{Client, with_query};
 use crate::error::CommandError;
 use crate::screen::printable;
+
+/// What may stand before any path in a bucket, as in the AWS CLI.
+pub(crate) const SCHEME: &str = "s3://";
+
+/// Returns a path without its `s3://`, if it has one.
+pub(crate) fn without_scheme(text: &str) -> &str {
+    text.strip_prefix(SCHEME).unwrap_or(text)
+}
+
+/// Parses an argument whose path is passed on as text.
+pub(crate) fn path_text(text: &str) -> Result<String, String> {
+    match text.strip_prefix(SCHEME) {
+        Some(_) => text.parse::<KeyRef>().map(|_| without_scheme(text).into()),
+        None => Ok(text.to_owned()),
+    }
+}
 
 /// A bucket, and a key in it that may be empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,6 +40,7 @@ impl FromStr for KeyRef {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let text = without_scheme(text);
         let (bucket, key) = text.split_once('/').unwrap_or((text, ""));
         Object::new(bucket, key)
             .validate()
@@ -48,6 +66,14 @@ impl KeyRef {
             self.key.clone()
         } else {
             format!("{}/", self.key)
+        }
+    }
+
+    /// Returns the name of the file at this path, at the node of `client`.
+    pub(crate) fn blob_name(&self, client: &Client) -> BlobName {
+        BlobName::Key {
+            node: client.node.clone(),
+            path: path_of(&self.bucket, &self.key),
         }
     }
 
@@ -109,7 +135,7 @@ impl KeyRef {
     }
 
     /// Returns whether there are any files in or below the folder at this path.
-    pub(super) async fn contains_files(&self, client: &Client) -> Result<bool, CommandError> {
+    pub(crate) async fn contains_files(&self, client: &Client) -> Result<bool, CommandError> {
         let first_page = self.recursive_pages().next(client).await?;
         Ok(first_page.is_some_and(|page| !page.read.objects.is_empty()))
     }

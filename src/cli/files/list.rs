@@ -14,7 +14,7 @@ use crate::credentials::Staleness;
 use crate::error::{CommandError, Tally};
 use crate::health::{self, Listing};
 use crate::screen::blobs::rows;
-use crate::screen::{Screen, Verbatim, bytes, printable, table};
+use crate::screen::{Screen, Verbatim, bytes, printable, table, titled_table, to_the_second};
 use crate::{Connection, Outcome};
 
 /// Arguments of `ls`.
@@ -157,7 +157,7 @@ fn version_table(versions: &[ObjectVersionResponse]) -> String {
             "earlier"
         };
         rows.push(vec![
-            version.created.clone(),
+            to_the_second(Some(&version.created)),
             bytes(version.size),
             state.into(),
             version.id.clone().unwrap_or_else(|| "-".into()),
@@ -177,12 +177,14 @@ async fn list_path(
     // A whole bucket is a folder even if it is empty. Any other folder exists only if it has
     // entries.
     let mut is_folder = path.key.is_empty();
+    let mut is_first_page = true;
     let mut pages = path.pages(recursive);
     while let Some(page) = pages.next(client).await? {
         let has_entries = !page.read.objects.is_empty() || !page.read.folders.is_empty();
         is_folder |= has_entries;
         if is_folder {
-            screen.show(&page.json, &key_table(page.read))?;
+            screen.show(&page.json, &key_table(page.read, is_first_page))?;
+            is_first_page &= !has_entries;
         }
     }
     if is_folder {
@@ -190,21 +192,27 @@ async fn list_path(
     }
 
     let page = path.file(client).await?;
-    screen.show(&json!(page), &key_table(page))
+    screen.show(&json!(page), &key_table(page, true))
 }
 
-/// Formats a page of keys as a table, with the subfolders first.
-fn key_table(page: KeysResponse) -> String {
+/// Formats a page of keys as a table, with the subfolders first. Only the first page has the column
+/// titles.
+fn key_table(page: KeysResponse, is_first_page: bool) -> String {
     let mut rows = Vec::new();
     for folder in page.folders {
         rows.push(vec![String::new(), "folder".into(), folder]);
     }
     for object in page.objects {
-        let mut row = vec![object.created, bytes(object.size), object.key];
+        let mut row = vec![
+            to_the_second(Some(&object.created)),
+            bytes(object.size),
+            object.key,
+        ];
         row.extend(object.encrypted.then(|| "encrypted".to_owned()));
         rows.push(row);
     }
-    table(&rows)
+    let titles = ["WRITTEN", "SIZE", "NAME"];
+    titled_table(if is_first_page { &titles } else { &[] }, rows)
 }
 
 /// Prints the buckets, and the newest blobs outside them.
@@ -225,9 +233,13 @@ async fn list_buckets_and_blobs(screen: &Screen, client: &Client) -> Result<(), 
     let mut bucket_rows = Vec::new();
     for bucket in &buckets {
         let name = format!("{}/", bucket.name);
-        bucket_rows.push(vec![bucket.created.clone(), "bucket".into(), name]);
+        bucket_rows.push(vec![to_the_second(Some(&bucket.created)), name]);
     }
-    let text = table(&bucket_rows) + &rows(blobs.iter().map(|blob| &blob.read));
+    let mut text = titled_table(&["CREATED", "BUCKET"], bucket_rows);
+    if !buckets.is_empty() && !blobs.is_empty() {
+        text.push('\n');
+    }
+    text += &rows(blobs.iter().map(|blob| &blob.read), true);
     let json_blobs: Vec<&Value> = blobs.iter().map(|blob| &blob.json).collect();
     let result = json!({ "buckets": buckets, "blobs": json_blobs, "next": next });
     screen.show(&result, &text)?;
@@ -284,7 +296,7 @@ async fn list_blobs(
         let text = if screen.is_json {
             json_entries(&page, printed > 0)
         } else {
-            rows(page.blobs.iter().map(|blob| &blob.read))
+            rows(page.blobs.iter().map(|blob| &blob.read), printed == 0)
         };
         screen.raw(&text)?;
         printed += page.blobs.len();
@@ -361,6 +373,6 @@ mod tests {
 
     #[test]
     fn deleted_blobs_have_rows_too() {
-        assert_eq!(rows([&page(&["1"]).blobs[0].read]), "1  today\n");
+        assert_eq!(rows([&page(&["1"]).blobs[0].read], false), "1  today\n");
     }
 }

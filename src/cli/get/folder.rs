@@ -2,15 +2,16 @@
 //!
 //! 1. Nothing is written outside the output folder: a key that is not a plain relative path is
 //!    refused, and so is one that leads through a symbolic link.
-//! 2. A local file with other content is never overwritten. It is reported, and the other files are
-//!    still downloaded.
+//! 2. A local file with other content is overwritten only by `cp --force`. Otherwise it is
+//!    reported, and the other files are still downloaded.
 //! 3. A file is downloaded under a temporary name, so that its part file cannot be another file of
 //!    the folder.
 
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
-use gossip_cdn_client::get::{DownloadError, describe, holds};
+use gossip_cdn_client::get::{DownloadError, WantedBlob, describe, holds};
+use gossip_cdn_model::BlobId;
 use gossip_cdn_schema::keys::is_folder;
 
 use super::{download_to_file, print_path};
@@ -53,11 +54,11 @@ pub(super) async fn download(
                 share: None,
             };
             let relative_path = object.key.strip_prefix(&prefix).unwrap_or_default();
-            match download_file(screen, nodes, &blob, output, relative_path).await {
+            match download_below(screen, nodes, &blob, output, relative_path).await {
                 Ok(path) => print_path(screen, &path)?,
                 Err(error @ CommandError::Unreachable(_)) => return Err(error),
                 Err(error) => {
-                    screen.note(&format!("{}: {error}", printable(&object.key)));
+                    screen.error(&printable(&format!("{}: {error}", object.key)));
                     tally.add(error);
                 }
             }
@@ -76,7 +77,7 @@ pub(super) async fn download(
 
 /// Downloads one file to `relative_path` below `output`, unless it is there already. Returns its
 /// full path. Fails if a different file has that path.
-async fn download_file(
+pub(super) async fn download_below(
     screen: &Screen,
     nodes: &[Client],
     blob: &BlobRef,
@@ -94,9 +95,20 @@ async fn download_file(
             path.display()
         )));
     }
+    download_as(screen, nodes, &wanted, output, &path).await?;
+    Ok(path)
+}
 
-    let temporary = output.join(format!("{TEMPORARY_PREFIX}{}", blob.id));
-    match download_to_file(screen, nodes, &wanted, &temporary).await {
+/// Downloads a file under a temporary name in the folder `output`, and then renames it to `path`.
+pub(super) async fn download_as(
+    screen: &Screen,
+    nodes: &[Client],
+    wanted: &WantedBlob,
+    output: &Path,
+    path: &Path,
+) -> Result<(), CommandError> {
+    let temporary = output.join(format!("{TEMPORARY_PREFIX}{}", wanted.id));
+    match Box::pin(download_to_file(screen, nodes, wanted, &temporary)).await {
         Ok(()) => {}
         Err(DownloadError::Changed) => {
             return Err(CommandError::Conflict(
@@ -106,10 +118,16 @@ async fn download_file(
         Err(DownloadError::Failed(error)) => return Err(error),
     }
 
-    let write_error = |error| CommandError::of_file("write", &path, &error);
+    let write_error = |error| CommandError::of_file("write", path, &error);
     fs::create_dir_all(path.parent().unwrap_or(output)).map_err(write_error)?;
-    fs::rename(&temporary, &path).map_err(write_error)?;
-    Ok(path)
+    fs::rename(&temporary, path).map_err(write_error)
+}
+
+/// Returns whether a download could use `name` for a temporary file. File systems may ignore case.
+fn is_temporary(name: &str) -> bool {
+    let name = name.to_lowercase();
+    name.strip_prefix(TEMPORARY_PREFIX)
+        .is_some_and(|rest| rest.trim_end_matches(".part").parse::<BlobId>().is_ok())
 }
 
 /// Joins an untrusted relative path to `output`. Fails if the result could be outside `output`, or
@@ -121,18 +139,17 @@ pub(crate) fn safe_path(output: &Path, relative: &str) -> Result<PathBuf, Comman
         let is_plain = Path::new(name)
             .components()
             .eq([Component::Normal(name.as_ref())]);
-        let has_control_characters = printable(name) != name;
-        if !is_plain || has_control_characters || name.starts_with(TEMPORARY_PREFIX) {
+        if !is_plain || is_temporary(name) {
             return Err(CommandError::Failed(
                 "skipped, because the key is not a safe file name".into(),
             ));
         }
         path.push(name);
         if path.is_symlink() {
-            return Err(CommandError::Conflict(format!(
+            return Err(CommandError::Conflict(printable(&format!(
                 "skipped, because {} is a symbolic link",
                 path.display()
-            )));
+            ))));
         }
     }
     Ok(path)
@@ -159,10 +176,9 @@ mod tests {
             "a//b",
             "./a",
             "a/",
-            "a\n",
             "link",
             "link/x",
-            ".gossip-cdn-1.part",
+            ".gossip-cdn-67e55044-10b1-426f-9247-bb680e5fe0c8.part",
         ] {
             assert!(safe_path(folder.path(), key).is_err(), "{key:?}");
         }

@@ -363,7 +363,7 @@ fn print_action(screen: &Screen, action: &str, file: &KeyRef) -> Result<(), Comm
 }
 
 /// Fails if `bucket` holds the releases of a site, which only `publish` may change.
-fn check_not_site(bucket: &BucketResponse) -> Result<(), CommandError> {
+pub(super) fn check_not_site(bucket: &BucketResponse) -> Result<(), CommandError> {
     if bucket.site {
         let name = printable(&bucket.name);
         return Err(CommandError::Conflict(format!(
@@ -376,13 +376,19 @@ fn check_not_site(bucket: &BucketResponse) -> Result<(), CommandError> {
 /// Returns whether the bucket already has the content of `source` under its path. Returns false if
 /// the file cannot be read, so that its upload reports the error.
 async fn is_unchanged(client: &Client, source: &UploadSource, stored: &StoredFiles) -> bool {
-    let Some(object) = source
-        .relative_path
-        .as_ref()
-        .and_then(|path| stored.get(path))
-    else {
-        return false;
-    };
+    let path = source.relative_path.as_ref();
+    match path.and_then(|path| stored.get(path)) {
+        Some(object) => has_same_content(client, source, object).await,
+        None => false,
+    }
+}
+
+/// Returns whether `object` has the content of `source`; false if that cannot be found out.
+pub(super) async fn has_same_content(
+    client: &Client,
+    source: &UploadSource,
+    object: &ObjectResponse,
+) -> bool {
     if object.size != source.size.unwrap_or_default() {
         return false;
     }
@@ -403,6 +409,6 @@ async fn is_unchanged(client: &Client, source: &UploadSource, stored: &StoredFil
     let Ok(description) = describe(std::slice::from_ref(client), &blob).await else {
         return false;
     };
-    let has_same_content = spawn_blocking(move || holds(&path, &description)).await;
-    matches!(has_same_content, Ok(Ok(true)))
+    let is_equal = spawn_blocking(move || holds(&path, &description)).await;
+    matches!(is_equal, Ok(Ok(true)))
 }

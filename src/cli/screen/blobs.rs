@@ -2,10 +2,13 @@
 
 use gossip_cdn_schema::blobs::BlobResponse;
 
-use super::{bytes, table};
+use super::{bytes, titled_table, to_the_second};
 
-/// Formats blobs as a table, with one row for each blob.
-pub(crate) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> String {
+/// Formats blobs as a table, with one row for each blob. Only the first page has the column titles.
+pub(crate) fn rows<'a>(
+    blobs: impl IntoIterator<Item = &'a BlobResponse>,
+    is_first_page: bool,
+) -> String {
     let mut rows = Vec::new();
     for blob in blobs {
         let copies = match blob.copies {
@@ -15,7 +18,7 @@ pub(crate) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> Str
         };
         let mut row = vec![
             blob.id.clone(),
-            blob.created.clone(),
+            to_the_second(Some(&blob.created)),
             blob.size.map(bytes).unwrap_or_default(),
             copies,
             blob.media_type.clone().unwrap_or_default(),
@@ -24,7 +27,8 @@ pub(crate) fn rows<'a>(blobs: impl IntoIterator<Item = &'a BlobResponse>) -> Str
         row.extend(blob.encrypted.then(|| "encrypted".to_owned()));
         rows.push(row);
     }
-    table(&rows)
+    let titles = ["ID", "WRITTEN", "SIZE", "COPIES", "TYPE", "NAME"];
+    titled_table(if is_first_page { &titles } else { &[] }, rows)
 }
 
 /// Returns the name to show for a blob: `BUCKET/KEY` if it is in a bucket, or else its file name.

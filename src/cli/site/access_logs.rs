@@ -8,6 +8,7 @@ use gossip_cdn_schema::site::requests::AccessLogsResponse;
 use gossip_cdn_schema::size::Size;
 
 use crate::error::Tally;
+use crate::files::key_ref::path_text;
 use crate::screen::{Screen, Verbatim, header_row, table};
 use crate::{Connection, Outcome};
 
@@ -34,7 +35,7 @@ pub struct SetArgs {
     /// Name of the site or the bucket
     name: String,
     /// The private bucket that gets the files; it is created if it is missing
-    #[arg(long, value_name = "BUCKET")]
+    #[arg(long, value_name = "BUCKET", value_parser = path_text)]
     to: String,
     /// Format of the lines
     #[arg(long, value_parser = ["json", "combined"], default_value = "json")]

@@ -64,7 +64,7 @@ pub(crate) async fn run(screen: &Screen, arguments: PurgeArgs) -> Outcome {
                 "not confirmed by {nodes}; a node that is cut off serves its copy until it \
                  reaches another node again"
             );
-            screen.note(&warning);
+            screen.error(&warning);
             tally.add(CommandError::Undecided(warning));
         }
     }

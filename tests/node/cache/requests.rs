@@ -64,7 +64,7 @@ fn a_response_is_fetched_once_and_then_answers_conditions_ranges_and_head() {
             .expect(0)
             .lines()
             .iter()
-            .any(|line| line.contains("hit_rate") && line.ends_with("0.833"))
+            .any(|line| line.contains("www/app") && line.ends_with("hit rate 83.3%"))
     );
 }
 

@@ -122,7 +122,7 @@ fn buckets_are_made_listed_and_removed() {
     for key in ["a/1", "a/b/2", "ab", "c"] {
         node.put(&format!("/files/{key}"), b"x");
     }
-    assert_eq!(bucket("ls"), ["files"]);
+    assert!(run(&node, &["bucket", "ls"]).contains("\nfiles "));
     assert!(failure(&node, &["bucket", "rm", "files"]).contains("not empty"));
     assert_eq!(
         bucket("rm files -r --dry-run"),
@@ -160,7 +160,7 @@ fn the_consistency_of_a_bucket_is_chosen_shown_and_changed() {
                 .iter()
                 .map(|line| line.contains("eventual"))
         ),
-        [false, true]
+        [false, false, true]
     );
     assert!(
         bucket("make files --consistency eventual", 4)

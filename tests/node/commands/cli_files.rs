@@ -11,12 +11,13 @@ fn command(node: &Node, line: &str, code: i32) -> Ended {
     run(at(node), &Vec::from_iter(line.split(' '))).expect(code)
 }
 
-/// The last column of a command's output.
+/// The last column of a command's output, without its titles.
 fn names(node: &Node, line: &str) -> Vec<String> {
     command(node, line, 0)
         .lines()
         .iter()
         .filter_map(|line| Some(line.rsplit("  ").next()?.to_owned()))
+        .filter(|name| !["NAME", "BUCKET", ""].contains(&name.as_str()))
         .collect()
 }
 
@@ -258,7 +259,7 @@ fn du_keeps_current_files_and_earlier_versions_apart() {
     );
     assert_eq!(
         names(&node, "du"),
-        ["NAME", "files/", "(outside buckets)", "(total)"]
+        ["files/", "(outside buckets)", "(total)"]
     );
 }
 
@@ -313,7 +314,7 @@ fn ls_lists_versions_for_get_and_a_dry_run_restores_none() {
     node.write("/files/a/1", b"newer");
     assert_eq!(
         names(&node, "ls --versions files/a"),
-        ["NAME", "a/1", "a/1", "a/b/2"]
+        ["a/1", "a/1", "a/b/2"]
     );
     let earlier = &command(&node, "ls --versions files/a/1 --json", 0).json()["versions"][1];
     assert_eq!(

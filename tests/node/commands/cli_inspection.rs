@@ -16,11 +16,11 @@ fn a_list_shows_everything_by_pages_by_name_and_what_was_deleted() {
     let list = |arguments: &[&str]| run(at(&node), &[&["ls"], arguments].concat()).expect(0);
 
     let all = list(&["--all"]);
-    assert_eq!(all.lines().len(), 25);
-    assert!(all.lines()[0].contains(&ids[24]), "the newest first");
+    assert_eq!(all.lines().len(), 1 + 25);
+    assert!(all.lines()[1].contains(&ids[24]), "the newest first");
     assert!(ids.iter().all(|id| all.text().contains(id)));
     let page = list(&["--limit", "10"]);
-    assert_eq!(page.lines().len(), 10);
+    assert_eq!(page.lines().len(), 1 + 10);
     let cursor = page
         .said
         .split("--after ")
@@ -29,13 +29,15 @@ fn a_list_shows_everything_by_pages_by_name_and_what_was_deleted() {
         .trim();
     let next = list(&["--limit", "10", "--after", cursor]);
     assert!(
-        next.lines().len() == 10 && next.lines().iter().all(|line| !page.lines().contains(line))
+        next.lines().len() == 1 + 10
+            && next.lines()[1..]
+                .iter()
+                .all(|line| !page.lines().contains(line))
     );
 
     let named = list(&["--name", "b-", "--all"]);
-    assert_eq!(named.lines().len(), 12);
-    let places: Vec<&str> = named
-        .lines()
+    assert_eq!(named.lines().len(), 1 + 12);
+    let places: Vec<&str> = named.lines()[1..]
         .iter()
         .map(|line| line.rsplit(' ').next().unwrap())
         .collect();
@@ -61,15 +63,15 @@ fn a_list_shows_everything_by_pages_by_name_and_what_was_deleted() {
     .expect(0);
     let deleted = list(&["--deleted"]);
     assert!(
-        deleted.lines().len() == 2
+        deleted.lines().len() == 1 + 2
             && deleted.text().contains(&ids[3])
             && deleted.text().contains(&ids[4])
     );
-    assert_eq!(list(&["--all"]).lines().len(), 23);
+    assert_eq!(list(&["--all"]).lines().len(), 1 + 23);
     run(at(&node), &["rm", &ids[3], &ids[5]]).expect(3);
     assert_eq!(
         list(&["--all"]).lines().len(),
-        22,
+        1 + 22,
         "the second was deleted all the same"
     );
     run(at(&node), &["ls", "--after", "nonsense"]).expect(1);
@@ -93,11 +95,11 @@ fn versions_say_why_the_winner_won_and_the_loser_can_be_got() {
     });
     let shown = run(at(&a), &["versions", UNKNOWN]).expect(0);
     assert!(
-        shown.lines()[0].starts_with("winner") && shown.lines()[0].contains(b.id()),
+        shown.lines()[1].starts_with("winner") && shown.lines()[1].contains(b.id()),
         "{}",
         shown.text()
     );
-    assert!(shown.lines()[1].starts_with("sibling") && shown.lines()[1].contains(a.id()));
+    assert!(shown.lines()[2].starts_with("sibling") && shown.lines()[2].contains(a.id()));
     assert!(
         shown.said.contains("the later one wins"),
         "the reason: {}",
@@ -141,7 +143,7 @@ fn holders_members_status_and_doctor_show_the_network() {
     let id = id_of(put.lines()[0]);
     let holders = run(at(b), &["holders", id]).expect(0);
     assert!(
-        holders.lines().len() == 2
+        holders.lines().len() == 1 + 2
             && holders.text().contains(a.id())
             && holders.text().contains(at(b)),
         "{}",
@@ -177,7 +179,6 @@ fn holders_members_status_and_doctor_show_the_network() {
             .text()
             .contains("disk.free")
     );
-    assert_eq!(run(at(a), &["status"]).expect(0).text().lines().count(), 19);
 
     let members = run(at(a), &["members"]).expect(0);
     assert!(

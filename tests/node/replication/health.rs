@@ -27,6 +27,7 @@ pub(crate) fn listed(node: &Node, flag: &str) -> BTreeSet<String> {
     ended
         .lines()
         .into_iter()
+        .skip(1)
         .filter_map(|line| Some(format!("/{}", line.rsplit(' ').next()?)))
         .collect()
 }

@@ -93,7 +93,7 @@ fn after_two_of_three_nodes_are_destroyed_only_buckets_stop_and_one_recovery_bri
             .expect(0)
             .lines()
             .len(),
-        7
+        1 + 7
     );
     assert_eq!(
         run(at(node), &["get", &node.url("/app/last"), "--stale"])
@@ -294,6 +294,7 @@ fn content_without_a_live_copy_is_named_by_doctor_ls_and_recover() {
             ended
                 .lines()
                 .into_iter()
+                .skip(1)
                 .filter_map(|line| line.rsplit(' ').next()),
         );
         names.sort_unstable();

@@ -205,7 +205,7 @@ pub(crate) fn forget(node: &Node, ids: &[String]) {
 /// Returns the id of each key that `ls --lost` names.
 pub(crate) fn lost_files(node: &Node) -> BTreeMap<String, String> {
     let mut lost = BTreeMap::new();
-    for row in output(node, "ls --lost").lines() {
+    for row in output(node, "ls --lost").lines().skip(1) {
         let key = row.split(&format!(" {BUCKET}/")).nth(1).unwrap();
         let id = row.split_whitespace().next().unwrap();
         lost.insert(key.to_owned(), id.to_owned());
