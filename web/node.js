@@ -13,12 +13,11 @@ import { forgetUploads } from './files/uploads.js';
 import { count, isId } from './format.js';
 import { banner, chip, hideHealth, showHealth } from './health.js';
 import { icon } from './icons.js';
-import { messagesView } from './network/messages.js';
 import { networkView } from './network/network.js';
 import { problem, whileUnreachable } from './notices.js';
 import { may, setPermissions } from './rights.js';
 import { account, signInView } from './signin.js';
-import { conflicts, files, general, messages, network, risk, titles } from './texts.js';
+import { conflicts, files, general, messages, network, operating, risk, titles } from './texts.js';
 
 /** A view that is loaded only when it is opened. */
 const onDemand = (module, view) => (where, ...parts) => {
@@ -43,7 +42,9 @@ const VIEWS = new Map(Object.entries({
   access: { title: titles.access, tab: 'keys', right: 'admin', draw: onDemand('access/grants', 'accessView') },
   audit: { title: titles.audit, tab: 'keys', right: 'admin', draw: onDemand('access/audit', 'auditView') },
   network: { title: network.title, icon: icon('network'), right: 'read', draw: networkView },
-  messages: { title: messages.title, tab: 'network', right: 'read', draw: messagesView },
+  messages: { title: messages.title, tab: 'network', right: 'read', draw: onDemand('admin/messages', 'messagesView') },
+  ...Object.fromEntries(Object.entries(operating).map(([name, title]) => [name, { title, tab: 'network', draw: onDemand(`admin/${name}`, `${name}View`) }])),
+  api: { title: titles.api, tab: null, draw: onDemand('admin/reference', 'referenceView') },
   conflicts: { title: conflicts.title, right: 'read', draw: (place, id) => conflictsView(place, isId(id) ? id : undefined) },
 }));
 const TABS = new Map([...VIEWS].filter(([, view]) => view.tab === undefined).map(([name, view]) => [name, h('a', { href: `#/${name}` }, view.icon, view.title)]));
@@ -55,6 +56,7 @@ const exposed = h('p', { id: 'exposed', role: 'alert', hidden: true }, general.e
 place.before(exposed, banner);
 navigation.after(chip);
 TABS.get('links').hidden = !isLocked;
+document.querySelector('footer [href="/openapi.json"]').setAttribute('href', '#/api');
 const demo = document.querySelector('[data-demo]')?.getAttribute('data-demo');
 if (demo) place.before(h('p', { id: 'demo' }, general.inDemo, ' ', h('a', { href: demo }, general.toDemo)));
 
@@ -105,6 +107,7 @@ function start(reason) {
   hideHealth();
   document.title = 'Gossip CDN';
   if (/[?&]state=/.test(location.search)) { import('./manage/provider.js').then((it) => it.finishSignIn(place, enter)); return; }
+  if (!hasKey() && location.hash === '#/api') { leave = VIEWS.get('api').draw(place); return; }
   if (!hasKey()) { signInView(place, reason, enter); return; }
   const waiting = h('p', { className: 'soft' }, general.loading);
   show(place, waiting);
@@ -128,6 +131,8 @@ async function poll() {
 whileUnreachable(general.offline);
 listen();
 addEventListener('hashchange', go);
+// Without a key, the page is either the API reference or the sign-in form.
+addEventListener('hashchange', ({ oldURL, newURL }) => { if (isLocked && !hasKey() && [oldURL, newURL].some((url) => url.endsWith('#/api')) && location.hash !== '#page') start(); });
 document.addEventListener('visibilitychange', poll);
 setInterval(poll, 10000);
 onKeyChange(start);

@@ -37,7 +37,10 @@ const SCRIPT: &str = "node.js";
 /// The files of the page.
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "access/audit.js" "access/consequences.js" "access/grants.js" "access/records.js"
-    "access/remains.js" "access/texts.js" "api.js" "dom.js" "files/addresses.js"
+    "access/remains.js" "access/texts.js"
+    "admin/backups.js" "admin/certificates.js" "admin/dns.js" "admin/frame.js"
+    "admin/messages.js" "admin/reference.js" "admin/texts.js" "admin/zone.js"
+    "api.js" "dom.js" "files/addresses.js"
     "files/browser.js" "files/bucket.js" "files/changes.js" "files/conflicts.js" "files/drop.js"
     "files/file.js" "files/folder.js" "files/home.js" "files/lists.js" "files/preview.js"
     "files/progress.js" "files/selection.js" "files/share.js" "files/spread.js"
@@ -47,7 +50,7 @@ pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "manage/provider.js" "manage/releases.js" "manage/restore.js" "manage/risk.js"
     "manage/settings.js" "manage/sites.js" "manage/space.js" "manage/texts.js"
     "manage/trash-preview.js" "manage/trash.js" "network/changes.js" "network/disks.js"
-    "network/map.js" "network/marks.js" "network/members.js" "network/messages.js"
+    "network/map.js" "network/marks.js" "network/members.js"
     "network/network.js" "network/placement.js" "node.js" "notices.js" "page.css" "rights.js"
     "shared/folder.js" "shared/password.js" "shared/texts.js" "shared/tiles.js"
     "shared/uploads.js" "shared/viewer.js" "signin.js" "texts.js" "traffic/graph.js"

@@ -54,7 +54,7 @@ pub struct Assets(pub &'static [Asset]);
 impl Asset {
     /// Returns the file's folder if the console loads that folder only when a view needs it.
     pub fn folder_on_demand(&self) -> Option<&'static str> {
-        ["access/", "manage/", "shared/", "traffic/"]
+        ["access/", "admin/", "manage/", "shared/", "traffic/"]
             .into_iter()
             .find(|folder| self.name.starts_with(folder))
     }

@@ -15,7 +15,7 @@ export const readChecks = (site) => read(site ? `/-/names?${new URLSearchParams(
 const chip = ([kind, { state }]) => h('span', { className: `chip ${COLOURS[state] ?? ''}` }, texts[kind][state]);
 
 /** Shows what is between backticks as code. */
-const withCode = (text) => text.split('`').map((part, at) => (at % 2 ? h('code', null, part) : part));
+export const withCode = (text) => text.split('`').map((part, at) => (at % 2 ? h('code', null, part) : part));
 
 function explanation(subject, { state, detail, remedy, records }, isBrief) {
   const zone = records.join('\n');
@@ -25,7 +25,7 @@ function explanation(subject, { state, detail, remedy, records }, isBrief) {
 }
 
 /** One name or server, with its results as pairs of a kind and a result. A brief entry explains only warnings. */
-function entry(title, subject, results, isBrief) {
+export function entry(title, subject, results, isBrief) {
   const explained = results.filter(([, { state }]) => !isBrief || state === 'warning');
   return h('li', null, h('div', { className: 'head' }, h('span', { className: 'name' }, tame(title)), h('span', null, results.map(chip))),
     explained.map(([, result]) => explanation(subject, result, isBrief)));

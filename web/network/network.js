@@ -5,7 +5,7 @@ import { h, show } from '../dom.js';
 import { date } from '../format.js';
 import { calmly, follow, inTurn } from '../live.js';
 import { notice, problem } from '../notices.js';
-import { general, messages, network as texts } from '../texts.js';
+import { general, messages, network as texts, operating } from '../texts.js';
 import { addButton, memberButtons } from './changes.js';
 import { showDisks } from './disks.js';
 import { NetworkMap } from './map.js';
@@ -23,7 +23,8 @@ export function networkView(place) {
   let surveying = false;
   let states = new Map();
   let said = new Map();
-  place.append(h('div', { className: 'title' }, h('h1', null, texts.title), h('div', { className: 'row' }, add, h('a', { className: 'button', href: '#/messages' }, messages.title))),
+  const links = Object.entries({ ...operating, messages: messages.title }).map(([view, title]) => h('a', { className: 'button', href: `#/${view}` }, title));
+  place.append(h('div', { className: 'title' }, h('h1', null, texts.title), h('div', { className: 'row' }, add, links)),
     h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), numbers, backup, disks,
     h('section', { className: 'card' }, h('h2', null, texts.gossip), h('p', { className: 'soft' }, texts.lead), map.element));
 

@@ -15,6 +15,7 @@
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]
 
 mod access;
+mod admin;
 mod blobs;
 mod browser;
 mod buckets;
