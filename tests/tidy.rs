@@ -14,7 +14,7 @@ const CRATES: &[&[&str]] = &[
     &["program"],
     &["daemon"],
     &["cli", "http", "s3"],
-    &["setup"],
+    &["doctor", "setup"],
     &["sites"],
     &["cache", "client"],
     &["dns", "traffic"],
@@ -29,7 +29,7 @@ const CRATES: &[&[&str]] = &[
 ];
 /// The command line and the client library build no web server and no protocol core, so they may
 /// use only these crates.
-const CLIENT_CRATES: &[&str] = &["client", "platform", "schema", "model"];
+const CLIENT_CRATES: &[&str] = &["doctor", "client", "platform", "schema", "model"];
 /// The bootstrap node stores no blobs, so it may use only these crates.
 const BOOTSTRAP_CRATES: &[&str] = &["server", "platform", "schema", "protocol", "model"];
 /// The top-level modules of the protocol core, from top to bottom. A module may use its own layer
@@ -129,7 +129,7 @@ fn crate_layers(files: &Files) -> Vec<String> {
     let may_use = |user: &str, used: &str| match (user, used) {
         (_, "bootstrap") => user == "daemon",
         ("main", _) => layer(CRATES, used).is_some(),
-        ("cli" | "client" | "platform" | "schema", _) => {
+        ("cli" | "doctor" | "client" | "platform" | "schema", _) => {
             CLIENT_CRATES.contains(&used) && layer(CRATES, user) < layer(CRATES, used)
         }
         ("bootstrap", _) => BOOTSTRAP_CRATES.contains(&used),

@@ -7,8 +7,11 @@ pub(crate) mod scrub;
 pub(crate) mod time;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
+use gossip_cdn_doctor::copies::{
+    BRIEF_WAIT, MAX_WAIT, REPLACE_LOST, count_copies, has_unreadable_files,
+};
+pub(crate) use gossip_cdn_doctor::copies::{MAKE_ROOM, describe_stall};
 use gossip_cdn_schema::health::{AtRiskPage, HealthResponse, Storage};
 use serde_json::json;
 use tokio::time::Instant;
@@ -16,34 +19,7 @@ use tokio::time::Instant;
 use super::client::{Client, with_query};
 use super::error::CommandError;
 use super::screen::blobs::rows;
-use super::screen::{Screen, bytes, printable};
-
-/// How long to wait for a count before saying so, or before accepting a partial count that has
-/// already found unreadable files.
-const BRIEF_WAIT: Duration = Duration::from_secs(10);
-/// How long to wait for any count.
-const MAX_WAIT: Duration = Duration::from_mins(10);
-
-/// What to do about lost files.
-pub(crate) const REPLACE_LOST: &str = "upload the files again, restore a backup as an additional \
-                                       node, replace them with older versions by `gossip-cdn \
-                                       trash restore --lost`, or delete them with `gossip-cdn rm \
-                                       ID`";
-
-/// What to do about a conversion that lacks room.
-pub(crate) const MAKE_ROOM: &str = "delete some files, give the full nodes more space, or add a \
-                                    node; the conversion then goes on by itself";
-
-/// Says how much data cannot be converted for lack of room. Returns `None` if there is none.
-pub(crate) fn describe_stall(storage: Storage) -> Option<String> {
-    if storage.stalled_bytes == 0 {
-        return None;
-    }
-    Some(format!(
-        "{} cannot be converted, because too few nodes have room for the new shards or copies",
-        bytes(storage.stalled_bytes)
-    ))
-}
+use super::screen::{Screen, printable};
 
 /// Returns how the network stores its files, or `None` if the node cannot tell within
 /// [`BRIEF_WAIT`].
@@ -111,33 +87,9 @@ impl<'a> FilePages<'a> {
     }
 }
 
-/// Asks the node to count the copies of all files, and waits for the result.
-///
-/// Stops waiting, with `counting` still set in the response, if the count takes too long or has
-/// already found unreadable files.
+/// Asks the node to count the copies of all files, and says so if that takes long.
 pub(crate) async fn ask(screen: &Screen, client: &Client) -> Result<HealthResponse, CommandError> {
-    let began = Instant::now();
-    let mut has_announced = false;
-    let mut health: HealthResponse = client.json("/-/health?fresh").await?;
-    while health.counting && began.elapsed() < MAX_WAIT {
-        if began.elapsed() >= BRIEF_WAIT {
-            // `partial` means that the numbers are from the count under way, not the last one.
-            if health.partial && has_unreadable_files(&health) {
-                break;
-            }
-            if !has_announced {
-                has_announced = true;
-                screen.note("waiting for the node to count the copies of all files");
-            }
-        }
-        // This loop needs no pause, because the node delays each answer while it counts.
-        health = client.json("/-/health").await?;
-    }
-    Ok(health)
-}
-
-fn has_unreadable_files(health: &HealthResponse) -> bool {
-    health.files.is_some_and(|files| files.unreadable() > 0)
+    count_copies(client, MAX_WAIT, &|note| screen.note(note)).await
 }
 
 /// Returns the ids of the files that have no intact copy. Skips the listing if the node's last

@@ -7,18 +7,18 @@ use std::collections::BTreeSet;
 
 use awc::http::Method;
 use clap::Args;
+use gossip_cdn_doctor::buckets::unencrypted_buckets;
 use gossip_cdn_model::admission::Invitation;
 use gossip_cdn_model::grant::KeyId;
 use gossip_cdn_model::owner::{MAX_NAME, is_name};
 use gossip_cdn_schema::access::{AccessKeysResponse, KeyState};
-use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse};
 use gossip_cdn_schema::members::{InvitationResponse, MemberResponse, MemberStatus, Members};
 use gossip_cdn_schema::secrets::SECRETS;
 use gossip_cdn_schema::time::Span;
 use serde_json::json;
 
 use super::address::NodeUrl;
-use super::client::{Client, with_query};
+use super::client::Client;
 use super::error::{CommandError, Tally};
 use super::files::remove::delete;
 use super::network::NamedMembers;
@@ -162,42 +162,6 @@ fn parse_owner_name(text: &str) -> Result<String, String> {
         ));
     }
     Ok(text.to_owned())
-}
-
-/// Returns the names of the buckets that are not public and do not encrypt, as a text for a
-/// message, or `None` if there is none.
-pub(crate) async fn unencrypted_buckets(client: &Client) -> Result<Option<String>, CommandError> {
-    name_buckets(client, |bucket| {
-        !bucket.public && !bucket.site && !bucket.encryption
-    })
-    .await
-}
-
-/// Returns the first names of the buckets that `is_wanted` accepts, as one text; `None` if there
-/// are none.
-pub(crate) async fn name_buckets(
-    client: &Client,
-    is_wanted: fn(&BucketResponse) -> bool,
-) -> Result<Option<String>, CommandError> {
-    const MAX_NAMED: usize = 20;
-
-    let mut names = Vec::new();
-    let mut after = Some(String::new());
-    while names.len() <= MAX_NAMED && after.is_some() {
-        let path = with_query("/-/buckets", &[("after", after)]);
-        let page: BucketsResponse = client.json(&path).await?;
-        for bucket in page.buckets {
-            if is_wanted(&bucket) {
-                names.push(printable(&bucket.name));
-            }
-        }
-        after = page.next;
-    }
-    if names.len() > MAX_NAMED {
-        names.truncate(MAX_NAMED);
-        names.push("and more".to_owned());
-    }
-    Ok((!names.is_empty()).then(|| names.join(", ")))
 }
 
 /// Says which private files a new guest will be able to read.

@@ -24,6 +24,7 @@ mod auth;
 mod blobs;
 mod body;
 mod buckets;
+mod doctor;
 mod errors;
 mod generated;
 mod key_path;
@@ -257,6 +258,7 @@ fn mount_operations(routes: &mut Routes<'_>) {
     routes.add(disks::list_disks);
     routes.add(disks::add_disk);
     routes.add(disks::remove_disk);
+    routes.add(doctor::run_doctor);
     routes.add(health::health);
     routes.add(health::at_risk);
     routes.add(trash::list_trash);
@@ -402,6 +404,7 @@ pub fn on_connect(idle: Duration) -> impl Fn(&Stream, &mut Extensions) + Clone +
     move |connection, data| {
         data.insert(RefusedBody::default());
         gossip_cdn_server::transport::on_connect(connection, data);
+        doctor::on_connect(connection, data);
         if let Err(error) = connection.socket().set_user_timeout(idle) {
             tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT on a client connection");
         }

@@ -4,16 +4,12 @@
 //! The results go to standard error, and never change the exit code: a site may be created before
 //! its DNS records exist.
 
-use std::time::Duration;
+use gossip_cdn_doctor::names::{ask, lines};
+use gossip_cdn_schema::site::checks::{CheckState, NamesResponse};
 
-use gossip_cdn_schema::site::checks::{CheckResult, CheckState, NamesResponse};
-
-use crate::client::{Client, with_query};
+use crate::client::Client;
 use crate::error::CommandError;
 use crate::screen::{Screen, table};
-
-/// How long the node may take. It asks the other nodes first, and then has ten seconds.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Which results a command prints.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,39 +17,6 @@ pub(crate) enum Detail {
     Everything,
     /// Only warnings, and certificates that are pending.
     Problems,
-}
-
-/// One result, ready to be printed.
-pub(crate) struct Line<'a> {
-    /// What was checked: `dns`, `https` or `origins`.
-    pub(crate) check: &'static str,
-    pub(crate) result: &'a CheckResult,
-    /// The result as a sentence about its name or URL.
-    pub(crate) sentence: String,
-}
-
-impl Line<'_> {
-    /// Returns the remedy, followed by its records on lines of their own.
-    pub(crate) fn remedy(&self) -> Option<String> {
-        let mut lines = vec![self.result.remedy.clone()?];
-        lines.extend(self.result.records.iter().cloned());
-        Some(lines.join("\n"))
-    }
-}
-
-/// Asks the node to check one site or its preview, or else all sites.
-pub(crate) async fn ask(
-    client: &Client,
-    site: Option<&str>,
-    preview: Option<&str>,
-) -> Result<NamesResponse, CommandError> {
-    let query = [
-        ("site", site.map(str::to_owned)),
-        ("preview", preview.map(str::to_owned)),
-    ];
-    let mut client = client.clone();
-    client.time_limit = TIMEOUT;
-    client.json(&with_query("/-/names", &query)).await
 }
 
 /// Checks a site or its preview, and prints the results. Returns `None` if there are none, as for
@@ -110,31 +73,6 @@ fn print(
         let text = table(&rows);
         screen.note(&format!("checks of {subject}:\n{}", text.trim_end()));
     }
-}
-
-/// Lists all results: those of each name, and then those of the origins.
-pub(crate) fn lines(response: &NamesResponse) -> Vec<Line<'_>> {
-    let mut lines = Vec::new();
-    for name in &response.names {
-        for (check, result) in [("dns", &name.dns), ("https", &name.certificate)] {
-            lines.push(Line {
-                check,
-                result,
-                sentence: format!("{} {}", name.name, result.detail),
-            });
-        }
-    }
-    for origin in &response.origins {
-        lines.push(Line {
-            check: "origins",
-            result: &origin.response,
-            sentence: format!(
-                "{} of {}/{} {}",
-                origin.url, origin.site, origin.name, origin.response.detail
-            ),
-        });
-    }
-    lines
 }
 
 /// Returns the rows of a table for one result. Its remedy follows on further rows, after an arrow.

@@ -64,6 +64,7 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
     ("GET /-/network", "", AdminsAnd("read")),
     ("GET /-/placement", "", AdminsAnd("read")),
     ("GET /-/sites", "", AdminsAnd("read")),
+    ("GET /-/doctor", "", AdminsAnd("")),
     ("GET /-/health", "", AdminsAnd("read")),
     ("GET /-/health/files", "", AdminsAnd("read")),
     ("GET /metrics", "", AdminsAnd("read metrics")),

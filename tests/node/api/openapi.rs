@@ -34,6 +34,7 @@ const ROUTES: &[(&str, &str)] = &[
     ("get", "/-/credentials"),
     ("get", "/-/sign-in"),
     ("get", "/-/sign-in/{provider}"),
+    ("get", "/-/doctor"),
     ("get", "/-/health"),
     ("get", "/-/health/files"),
     ("get", "/-/versions/{bucket}"),

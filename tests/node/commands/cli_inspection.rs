@@ -1,9 +1,9 @@
 //! Tests the commands that show blobs and nodes, such as `ls`, `versions`, `status` and `doctor`.
 
-use gossip_cdn_cluster::{Network, Node, eventually};
+use gossip_cdn_cluster::{Network, Node, ROOT, eventually, site_in_front_of};
 use serde_json::Value;
 
-use super::cli::{Going, UNKNOWN, at, command, file, id_of, run, uploaded};
+use super::cli::{Going, UNKNOWN, at, command, file, id_of, run, run_with, uploaded};
 use crate::virtual_time;
 
 #[test]
@@ -266,6 +266,43 @@ fn doctor_names_a_remedy_for_what_is_wrong() {
     assert_eq!(verdict(&json, "disk"), "fault");
     let (_folder, path) = file("a.txt", b"a");
     run(at(&full), &["put", &path]).expect(1);
+}
+
+#[test]
+fn a_node_finds_what_doctor_finds_except_about_the_machine_of_the_command() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    node.apply_site(
+        "shop",
+        &site_in_front_of("shop.localhost", "http://127.0.0.1:9"),
+    );
+    let mut expected = run_with(
+        at(&node),
+        &[("GOSSIP_CDN_KEY", ROOT)],
+        &["doctor", "--json"],
+    )
+    .expect(0)
+    .json()["checks"]
+        .clone();
+    let expected = expected.as_array_mut().unwrap();
+    expected.retain(|it| !["node", "clock", "version"].contains(&it["check"].as_str().unwrap()));
+    let verdicts = |checks: &[Value]| {
+        let verdict = |it: &Value| format!("{} {} {}", it["check"], it["verdict"], it["remedy"]);
+        Vec::from_iter(checks.iter().map(verdict))
+    };
+    assert!(expected.iter().any(|it| it["verdict"] == "warning"));
+
+    for key in [ROOT.to_owned(), node.admin_key(), node.issue(&["admin"])] {
+        // The node must not send the key to the host that the request names.
+        let headers = [("host", "127.0.0.1:9")];
+        let found = node
+            .ask_with(&key, "GET", "/-/doctor", &headers, None)
+            .json();
+        assert_eq!(
+            verdicts(found["checks"].as_array().unwrap()),
+            verdicts(expected)
+        );
+    }
 }
 
 #[test]

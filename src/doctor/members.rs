@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use gossip_cdn_client::client::printable;
 use gossip_cdn_model::admission::NotAdmitted;
 use gossip_cdn_model::member::UPGRADE_ADVICE;
 use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Expelled, Left, Suspect};
@@ -10,7 +11,6 @@ use gossip_cdn_schema::members::{MemberResponse, Members};
 use gossip_cdn_schema::status::{RefusalReason, Standing};
 
 use super::Finding;
-use crate::screen::printable;
 
 const CHECK: &str = "members";
 /// The most silent members that one finding names.
@@ -460,7 +460,7 @@ mod tests {
     use gossip_cdn_schema::members::MemberStatus::{self, Forgotten};
 
     use super::*;
-    use crate::doctor::Verdict;
+    use crate::Verdict;
 
     fn details(standing: &Standing, states: [MemberStatus; 3]) -> String {
         let member = |(state, address): (_, &str)| MemberResponse {

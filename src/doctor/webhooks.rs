@@ -1,10 +1,10 @@
 //! The check of the queues of bucket events.
 
+use gossip_cdn_client::Client;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::setup::webhooks::{WebhookResponse, WebhooksResponse};
 
 use super::Finding;
-use crate::client::Client;
 
 /// How long an event may wait in its queue before that causes a warning.
 const MAX_DELAY_SECONDS: u64 = 60;

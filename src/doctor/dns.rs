@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use gossip_cdn_client::Client;
 use gossip_cdn_schema::site::dns::DelegationResponse;
 
 use super::Finding;
-use crate::client::Client;
 
 /// How long the node may take. It may wait for several servers, one after the other.
 const TIMEOUT: Duration = Duration::from_secs(30);

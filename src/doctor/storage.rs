@@ -7,7 +7,7 @@ use gossip_cdn_schema::status::disks::{DiskResponse, DiskState};
 use gossip_cdn_schema::status::{Damage, Disk, StatusResponse};
 
 use super::Finding;
-use crate::screen::bytes;
+use crate::bytes;
 
 /// A node with less free space than this counts as full, because it refuses uploads before its
 /// last byte is used.
@@ -338,7 +338,7 @@ pub(super) fn check_free_space(disk: Option<&Disk>) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::Verdict;
+    use crate::Verdict;
 
     #[test]
     fn unfinished_uploads_count_for_the_space_and_a_full_node_is_a_fault() {

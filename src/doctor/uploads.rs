@@ -55,7 +55,7 @@ fn check_queue(queue: UploadQueue) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::doctor::Verdict;
+    use crate::Verdict;
 
     #[test]
     fn overload_is_a_warning_and_a_node_that_takes_no_uploads_is_a_fault() {

@@ -1,23 +1,23 @@
 //! The first check of `doctor`: whether the files of the whole network have their copies, and at
 //! what cost.
 
+use gossip_cdn_client::Error;
 use gossip_cdn_model::layout::code::Code;
 use gossip_cdn_schema::health::{HealthResponse, Storage};
 use gossip_cdn_schema::placement::PlacementResponse;
 
 use super::Finding;
-use crate::error::CommandError;
-use crate::health::{MAKE_ROOM, REPLACE_LOST, describe_stall};
-use crate::screen::bytes;
+use crate::bytes;
+use crate::copies::{MAKE_ROOM, REPLACE_LOST, describe_stall};
 
 const CHECK: &str = "data";
 
 /// Reports whether all files have their copies. Returns `None` if the access key may not ask that,
 /// which a later check reports.
-pub(super) fn check(health: Result<HealthResponse, CommandError>) -> Option<Finding> {
+pub(super) fn check(health: Result<HealthResponse, Error>) -> Option<Finding> {
     match health {
         Ok(health) => Some(check_file_counts(health)),
-        Err(CommandError::Denied(_)) => None,
+        Err(Error::Denied(_)) => None,
         Err(error) => Some(Finding::unknown(CHECK, error.to_string())),
     }
 }
@@ -128,7 +128,7 @@ mod tests {
     use gossip_cdn_schema::health::FileCounts;
 
     use super::*;
-    use crate::doctor::Verdict;
+    use crate::Verdict;
 
     #[test]
     fn a_code_is_suggested_only_if_it_frees_a_quarter() {

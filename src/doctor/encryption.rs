@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use gossip_cdn_client::Client;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::status::KeyStanding;
 
 use super::Finding;
-use crate::client::Client;
-use crate::owners::unencrypted_buckets;
+use crate::buckets::unencrypted_buckets;
 
 /// Returns the findings about this node's keys, and about the buckets that its guests can read.
 pub(super) async fn check(client: &Client, keys: &KeyStanding) -> Vec<Finding> {

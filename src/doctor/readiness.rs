@@ -1,15 +1,15 @@
 //! The checks of readiness: whether the node is fit to serve, and whether the other nodes of its
 //! owner say that they are.
 
+use gossip_cdn_client::Error;
+use gossip_cdn_client::client::printable;
+use gossip_cdn_client::client::{Client, collect, explain};
 use gossip_cdn_schema::map::Map;
 use gossip_cdn_schema::members::{MemberStatus, Members};
 use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
 
 use super::Finding;
 use super::storage::{CHECK_DISK, FREE_DISK};
-use crate::client::{Client, collect, explain};
-use crate::error::CommandError;
-use crate::screen::printable;
 
 const CHECK: &str = "ready";
 
@@ -20,7 +20,7 @@ struct NotReady {
 }
 
 /// Requests the readiness endpoint at `path`. Returns `None` if the node is ready.
-async fn probe(client: &Client, path: &str) -> Result<Option<NotReady>, CommandError> {
+async fn probe(client: &Client, path: &str) -> Result<Option<NotReady>, Error> {
     let response = client.answer(client.read(path).send()).await?;
     let status = response.status();
     let body = collect(response).await?;

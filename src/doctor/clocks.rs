@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use gossip_cdn_client::client::printable;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::status::{TimeSource, TimeStatus};
 
 use super::Finding;
-use crate::screen::printable;
 
 const CHECK: &str = "time";
 const REMEDY: &str = "synchronise the clocks of all nodes, for example with NTP";

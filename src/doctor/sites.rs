@@ -1,24 +1,24 @@
 //! The checks of what visitors need: name servers, host names, certificates and origins. The node
 //! makes the queries and the calls.
 
+use gossip_cdn_client::Client;
+use gossip_cdn_client::Error;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::checks::{CheckState, NamesResponse};
 use gossip_cdn_schema::status::StatusResponse;
 
 use super::{Finding, Verdict, dns, origins};
-use crate::client::Client;
-use crate::error::CommandError;
-use crate::site::checks;
+use crate::names;
 
 /// Runs all these checks. Only a key with the admin right gets those of single names and origins.
 pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Finding> {
     let name_servers = dns::check(client).await;
-    let names = match checks::ask(client, None, None).await {
+    let of_names = match names::ask(client, None, None).await {
         Ok(response) => findings_in(&response, &name_servers),
-        Err(CommandError::Denied(_)) => Vec::new(),
+        Err(Error::Denied(_)) => Vec::new(),
         Err(error) => vec![Finding::unknown("sites", error.to_string())],
     };
-    let has_finding = |check: &str| names.iter().any(|finding| finding.check == check);
+    let has_finding = |check: &str| of_names.iter().any(|finding| finding.check == check);
 
     let mut findings = Vec::new();
     // Visitors may not have met a dead origin yet, and it must not be called fine then.
@@ -36,7 +36,7 @@ pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Findi
         ));
     }
     findings.extend(name_servers);
-    findings.extend(names);
+    findings.extend(of_names);
     findings
 }
 
@@ -50,7 +50,7 @@ fn findings_in(response: &NamesResponse, earlier: &[Finding]) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     let mut has_problem = false;
-    for line in checks::lines(response) {
+    for line in names::lines(response) {
         let verdict = match line.result.state {
             CheckState::Fine | CheckState::Off => continue,
             CheckState::Unknown => Verdict::Unknown,

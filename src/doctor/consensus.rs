@@ -210,7 +210,7 @@ mod tests {
     use gossip_cdn_schema::status::HistoryResponse;
 
     use super::*;
-    use crate::doctor::Verdict;
+    use crate::Verdict;
 
     fn members(states: &[(&str, MemberStatus)]) -> Members {
         let member = |&(id, state): &(&str, _)| MemberResponse {

@@ -1,0 +1,41 @@
+//! Names the buckets that a finding is about.
+
+use gossip_cdn_client::client::{printable, with_query};
+use gossip_cdn_client::{Client, Error};
+use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse};
+
+/// Returns the names of the buckets that are not public and do not encrypt, as a text for a
+/// message, or `None` if there is none.
+pub async fn unencrypted_buckets(client: &Client) -> Result<Option<String>, Error> {
+    name_buckets(client, |bucket| {
+        !bucket.public && !bucket.site && !bucket.encryption
+    })
+    .await
+}
+
+/// Returns the first names of the buckets that `is_wanted` accepts, as one text; `None` if there
+/// are none.
+pub(crate) async fn name_buckets(
+    client: &Client,
+    is_wanted: fn(&BucketResponse) -> bool,
+) -> Result<Option<String>, Error> {
+    const MAX_NAMED: usize = 20;
+
+    let mut names = Vec::new();
+    let mut after = Some(String::new());
+    while names.len() <= MAX_NAMED && after.is_some() {
+        let path = with_query("/-/buckets", &[("after", after)]);
+        let page: BucketsResponse = client.json(&path).await?;
+        for bucket in page.buckets {
+            if is_wanted(&bucket) {
+                names.push(printable(&bucket.name));
+            }
+        }
+        after = page.next;
+    }
+    if names.len() > MAX_NAMED {
+        names.truncate(MAX_NAMED);
+        names.push("and more".to_owned());
+    }
+    Ok((!names.is_empty()).then(|| names.join(", ")))
+}
