@@ -132,7 +132,7 @@ export const risk = {
 export const titles = { overview: 'Overview', sites: 'Sites', keys: 'Keys', access: 'Access', audit: 'Audit', links: 'Links', space: 'Space', trash: 'Trash', api: 'API reference' };
 
 /** The views for operators, which lie below Network. */
-export const operating = { dns: 'DNS', certificates: 'Certificates', backups: 'Backups' };
+export const operating = { doctor: 'Doctor', dns: 'DNS', certificates: 'Certificates', backups: 'Backups' };
 
 export const versions = {
   title: 'Earlier versions and deleted files', none: 'This folder has no versions.',

@@ -38,7 +38,7 @@ const SCRIPT: &str = "node.js";
 pub(crate) const ASSETS: Assets = Assets(gossip_cdn_server::assets!("../../web":
     "access/audit.js" "access/consequences.js" "access/grants.js" "access/records.js"
     "access/remains.js" "access/texts.js"
-    "admin/backups.js" "admin/certificates.js" "admin/dns.js" "admin/frame.js"
+    "admin/backups.js" "admin/certificates.js" "admin/dns.js" "admin/doctor.js" "admin/frame.js"
     "admin/messages.js" "admin/reference.js" "admin/texts.js" "admin/zone.js"
     "api.js" "dom.js" "files/addresses.js"
     "files/browser.js" "files/bucket.js" "files/changes.js" "files/conflicts.js" "files/drop.js"

@@ -8,6 +8,15 @@ export const frame = {
   lacksHint: 'Sign in with another key, or ask the node’s operator.',
 };
 
+export const doctor = {
+  lead: 'What “gossip-cdn doctor” finds at this node, the worst first.', findings: 'Findings',
+  verdicts: { fault: 'Fault', warning: 'Warning', unknown: 'Not checked', fine: 'Fine' },
+  summary: (faults, warnings, unknown) => [
+    faults + warnings > 0 ? `${plural(faults, 'fault', 'faults')} and ${plural(warnings, 'warning', 'warnings')}.` : 'No problem was found.',
+    unknown > 0 ? ` ${plural(unknown, 'check', 'checks')} had no result.` : '',
+  ].join(''),
+};
+
 export const certificates = {
   lead: 'The certificate that this node shows under each host name. Other nodes may have other certificate files.',
   names: 'Host names', own: 'Names of this node', site: (name) => `Site ${name}`, name: 'This name',

@@ -58,6 +58,7 @@ fn network_leads_to_the_views_for_operators_and_none_breaks_a_rule_of_access() {
         };
         let browser = open_with(&node, ROOT, "/#/network", glass);
         for (view, place, text) in [
+            ("Doctor", ".checks li:first-child", "Warning"),
             ("DNS", "main", "No node runs a name server"),
             ("Certificates", ".checks", "shop.localhost"),
             ("Backups", "main .warning", "overdue"),
@@ -66,6 +67,8 @@ fn network_leads_to_the_views_for_operators_and_none_breaks_a_rule_of_access() {
             browser.says(place, text);
             assert_accessible(&browser);
         }
+        browser.press("Doctor");
+        browser.says(".checks .warning", "Run gossip-cdn backup");
     }
 }
 
@@ -138,6 +141,9 @@ fn a_key_without_the_right_is_told_which_it_needs() {
     browser.press("Backups");
     browser.says("main", "No backup is recorded.");
     browser.press("Certificates");
+    browser.says("main", "needs a key with the admin right");
+    browser.press("Doctor");
+    browser.says("h1", "Doctor");
     browser.says("main", "needs a key with the admin right");
 
     let key = node.issue(&["read:photos"]);
