@@ -220,6 +220,9 @@ impl Browser {
 
     /// Presses an item of the menu "More".
     pub fn press_in_menu(&self, text: &str) {
+        // The driver would also click at an edge that the top bar covers.
+        let scroll = "document.querySelector('.menu')?.scrollIntoView({ block: 'center' })";
+        self.js(scroll, vec![]);
         self.press("More");
         self.press(text);
     }
