@@ -6,9 +6,9 @@ use std::io::Read as _;
 use std::path::Path;
 
 use awc::http::Method;
-use gossip_cdn_model::grant::Secret;
 use gossip_cdn_model::grant::policy::{Policy, Requester};
 use gossip_cdn_model::grant::scope::KeyScope;
+use gossip_cdn_model::grant::{MAX_NAME, Secret};
 use gossip_cdn_schema::access::{AccessKeyRequest, AccessKeysResponse, PolicyRequest};
 use gossip_cdn_schema::keys::escaped;
 use serde_json::Value;
@@ -33,6 +33,8 @@ const FILES: [&str; 6] = [
 /// A user or a service account.
 pub(super) struct Account {
     id: String,
+    /// The name that its key gets.
+    name: String,
     secret: Secret,
     until: Option<String>,
     /// The account's rights, or the reason why it gets no key.
@@ -85,11 +87,25 @@ impl Account {
         let expiration = entry["expiration"].as_str().filter(|time| *time > "1971");
         Self {
             id: id.to_owned(),
+            name: key_name(id, entry),
             secret: Secret::new(entry["secretKey"].as_str().unwrap_or_default()),
             until: expiration.map(in_utc),
             rights,
         }
     }
+}
+
+/// Returns a name that tells people whose key an account is, shortened to what a key can have.
+fn key_name(id: &str, entry: &Value) -> String {
+    let own_name = entry["name"].as_str().filter(|name| !name.is_empty());
+    let mut name = match (entry["parent"].as_str(), own_name) {
+        (None, _) => format!("MinIO user {id}"),
+        (Some(user), None) => format!("MinIO service account of {user}"),
+        (Some(user), Some(own_name)) => format!("{own_name} (MinIO user {user})"),
+    };
+    name.retain(|character| !character.is_control());
+    name.truncate(name.floor_char_boundary(MAX_NAME));
+    name
 }
 
 /// Converts a timestamp to UTC. An invalid one is returned unchanged, so that the node refuses it.
@@ -313,7 +329,7 @@ pub(super) async fn issue_keys(
             continue;
         }
         let request = AccessKeyRequest {
-            name: "imported".to_owned(),
+            name: account.name,
             may: permissions,
             until: account.until,
             id: Some(account.id),
@@ -391,5 +407,21 @@ fn warn_of_opened_buckets(
             opened.join(", ")
         );
         import.warn_once(&format!("warning: key {id}"), &message);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_key_is_named_after_its_account_within_the_limit_of_a_name() {
+        assert_eq!(key_name("ada", &json!({})), "MinIO user ada");
+        let service = |name: &str| key_name("X7", &json!({"parent": "ada", "name": name}));
+        assert_eq!(service(""), "MinIO service account of ada");
+        assert_eq!(service("back\nups"), "backups (MinIO user ada)");
+        assert_eq!(service(&"€".repeat(30)), "€".repeat(21));
     }
 }
