@@ -3,6 +3,7 @@
 
 pub(crate) mod imports;
 pub(crate) mod objects;
+pub(crate) mod settings;
 pub(crate) mod versions;
 
 use actix_web::web::{Data, Query};

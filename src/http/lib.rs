@@ -335,6 +335,8 @@ fn mount_buckets(routes: &mut Routes<'_>) {
     routes.add(buckets::make_bucket);
     routes.add(buckets::change_bucket);
     routes.add(buckets::remove_bucket);
+    routes.add(buckets::settings::show_settings);
+    routes.add(buckets::settings::edit_settings);
     routes.add(buckets::versions::restore_folder);
     routes.add(buckets::versions::list_versions);
     routes.add(buckets::versions::restore_version);

@@ -128,7 +128,7 @@ fn public_prefixes(public: Option<Public>) -> Result<BTreeSet<String>, Error> {
 }
 
 /// Parses the policy of `bucket`. An empty text means that the bucket has none.
-fn parse_policy(bucket: &str, text: &str) -> Result<Option<Policy>, Error> {
+pub(crate) fn parse_policy(bucket: &str, text: &str) -> Result<Option<Policy>, Error> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -139,7 +139,7 @@ fn parse_policy(bucket: &str, text: &str) -> Result<Option<Policy>, Error> {
 }
 
 /// Checks that the default retention and the maximum retention of a bucket are in the valid range.
-fn check_retention(config: &BucketConfig) -> Result<(), Error> {
+pub(crate) fn check_retention(config: &BucketConfig) -> Result<(), Error> {
     let check_days = |days: u64| {
         if (1..=MAX_DAYS).contains(&days) {
             Ok(())
@@ -160,7 +160,10 @@ fn check_retention(config: &BucketConfig) -> Result<(), Error> {
 ///
 /// The rules for access logs are carried over from the `current` lifecycle, because the files of
 /// these logs would otherwise never expire.
-fn build_lifecycle(mut rules: Vec<Rule>, current: &Lifecycle) -> Result<Lifecycle, Error> {
+pub(crate) fn build_lifecycle(
+    mut rules: Vec<Rule>,
+    current: &Lifecycle,
+) -> Result<Lifecycle, Error> {
     let Lifecycle(current_rules) = current;
     for current_rule in current_rules.iter() {
         let is_for_access_log = current_rule.id.starts_with(RULE_PREFIX);

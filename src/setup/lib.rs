@@ -9,8 +9,10 @@
 //! | module | contents |
 //! |---|---|
 //! | `buckets`, `identities`, `keys`, `sites` | what each section of a setup means |
+//! | [`bucket_edit`] | changes of single settings of a bucket, with the same checks |
 //! | `difference` | the lines that describe a change |
 
+pub mod bucket_edit;
 mod buckets;
 mod difference;
 mod identities;

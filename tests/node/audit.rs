@@ -1,6 +1,7 @@
 //! Tests the review of access: the consequences of changes, the list of grants, and the audit
 //! trail.
 
+mod bucket_settings;
 mod consequences;
 mod credentials;
 mod thief;

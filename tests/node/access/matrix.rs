@@ -175,6 +175,16 @@ const NODE_ROUTES: &[(&str, &str, Admits)] = &[
         "/-/buckets/app/restore?prefix=in/&at=2020-01-01T00:00:00Z",
         AdminsAnd("admin:app read,write,delete:app/in/"),
     ),
+    (
+        "GET /-/settings/{bucket}",
+        "/-/settings/app",
+        AdminsAnd("admin:app"),
+    ),
+    (
+        "PATCH /-/settings/{bucket}",
+        "/-/settings/app",
+        AdminsAnd("admin:app"),
+    ),
     ("GET /-/sites/{bucket}", "/-/sites/app", AdminsAnd("")),
     ("PUT /-/sites/{bucket}", "/-/sites/app", AdminsAnd("")),
     (

@@ -101,6 +101,8 @@ const ROUTES: &[(&str, &str)] = &[
     ("options", "/blobs/{id}/{name}"),
     ("options", "/{bucket}/{key}"),
     ("patch", "/-/buckets/{bucket}"),
+    ("get", "/-/settings/{bucket}"),
+    ("patch", "/-/settings/{bucket}"),
     ("post", "/-/backup"),
     ("post", "/-/backup/signature"),
     ("put", "/-/backup/last"),
