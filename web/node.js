@@ -36,6 +36,7 @@ const VIEWS = new Map(Object.entries({
   'at-risk': { title: risk.title, tab: 'files', right: 'read', draw: onDemand('manage/risk', 'riskView') },
   space: { title: titles.space, tab: 'files', draw: onDemand('manage/space', 'spaceView') },
   trash: { title: titles.trash, tab: 'files', right: 'admin', draw: onDemand('manage/trash', 'trashView') },
+  settings: { title: titles.settings, tab: 'files', draw: onDemand('settings/view', 'settingsView') },
   links: { title: titles.links, icon: icon('link'), draw: onDemand('manage/links', 'linksView') },
   sites: { title: titles.sites, icon: icon('site'), right: 'read', draw: onDemand('manage/sites', 'sitesView') },
   keys: { title: titles.keys, icon: icon('key'), right: 'admin', draw: onDemand('manage/keys', 'keysView') },

@@ -48,8 +48,10 @@ export function asked(title, fields, yes, submit) {
       const next = await submit(closed.signal);
       element.close();
       next?.();
-    } catch (error) { Object.assign(refusal, { hidden: false, textContent: why(error) }); }
+    } catch (error) { Object.assign(refusal, { hidden: false, textContent: why(error) }).scrollIntoView({ block: 'nearest' }); }
     button.disabled = false;
+    // A button loses the focus while it is disabled.
+    if (element.open && !element.contains(document.activeElement)) button.focus();
   }
   const element = dialog(title, h('form', { className: 'fields', onsubmit }, fields, refusal, h('div', { className: 'row end' }, closeButton(general.cancel), button)));
   element.addEventListener('close', () => closed.abort());

@@ -110,11 +110,11 @@ export const buckets = {
   publishTitle: (name) => `Make ${name} public?`, publishText: 'Everybody who knows the address of a file in this bucket can then read it without a key.', publishYes: 'Make it public',
   list: 'Allow listing', unlist: 'Forbid listing',
   listTitle: (name) => `Let everybody list ${name}?`, listText: 'Everybody can then see the names of all public files in this bucket, and download them as a zip.', listYes: 'Allow it',
-  keepVersions: 'Keep versions for 30 days',
   remove: 'Delete the bucket', removeTitle: (name) => `Delete the bucket ${name}?`, removeText: 'Its settings and its shared links end with it. A bucket that has files or a site cannot be deleted.', removeYes: 'Delete it',
   encrypt: 'Encrypt new files', encryptYes: 'Encrypt them', encrypted: 'encrypts new files',
   encryptText: 'Guests cannot read them then. Keep what “gossip-cdn secret” prints in a safe place: the key comes from it.',
-  connect: 'Connect',
+  connect: 'Connect', withMetadata: 'Size with metadata', used: (bytes) => `${size(bytes)} with metadata`,
+  sizeHint: 'As in a quota, each file counts with its name, its headers and 512 bytes of metadata.',
   siteHint: (name) => `This bucket holds the releases of a site. Change it with “gossip-cdn publish FOLDER ${name}”.`,
   eventual: 'eventually consistent',
   stale: 'This node cannot confirm that this list is up to date, usually because most of the voting nodes are unreachable. Changes and private downloads may fail. Run “gossip-cdn doctor” to find the cause.',
@@ -129,7 +129,7 @@ export const risk = {
 };
 
 /** Of the views that are loaded on demand, with their other texts. */
-export const titles = { overview: 'Overview', sites: 'Sites', keys: 'Keys', access: 'Access', audit: 'Audit', links: 'Links', space: 'Space', trash: 'Trash', api: 'API reference' };
+export const titles = { settings: 'Settings', overview: 'Overview', sites: 'Sites', keys: 'Keys', access: 'Access', audit: 'Audit', links: 'Links', space: 'Space', trash: 'Trash', api: 'API reference' };
 
 /** The views for operators, which lie below Network. */
 export const operating = { doctor: 'Doctor', dns: 'DNS', certificates: 'Certificates', backups: 'Backups' };
@@ -173,7 +173,7 @@ export const file = {
   previous: '← Previous', next: 'Next →',
   deleted: 'This file was deleted.', deletedHint: 'It may still be in the trash.',
   unknown: 'File not found on this node.', unknownHint: 'The file may not have reached this node yet. It will appear here when it arrives.',
-  preview: 'Preview', noPreview: 'No preview is available for this file type. Open or download the file instead.',
+  preview: 'Preview', noPreview: 'No preview is available for this file in this browser.', save: 'Download it',
   tooLong: (bytes) => `Only the first ${size(bytes)} are shown.`,
   size: 'Size', type: 'Type', written: 'Modified', by: 'by node', id: 'Id', blake3: 'BLAKE3', sha256: 'SHA-256',
   version: 'Version', clock: 'Vector clock', why: 'Why this version is served',
@@ -216,6 +216,7 @@ export const network = {
   empty: 'No node has joined yet.', emptyHint: (address) => `gossip-cdn node --bootstrap ${address}`,
   introduce: 'Add a node', address: 'Node address', add: 'Add', added: (address) => `${address} is now a member`, notYet: (address) => `${address} is not responding yet; this node will keep trying`,
   forget: 'Forget', forgetTitle: (name) => `Forget ${name}?`, forgetText: 'The other nodes will stop contacting this member. It can still rejoin by contacting them.', forgotten: (name) => `${name} was removed from the member list`,
+  needsAdminKey: 'This key cannot invite, drain, forget or expel nodes: only a node’s admin key can change which nodes hold the data. Sign in with the key in the file admin-key in this node’s data folder.',
   invite: 'Invite', inviteTitle: 'Invite nodes', command: 'Command', page: 'Page',
   inviteThere: 'An invited node gets all files and keys, so a browser cannot invite one. Run this command on the machine of this node. It prints the command for the new machine.',
   drain: 'Drain', drainTitle: (name) => `Drain ${name}?`, drainText: 'Its copies move to the other nodes, so that it can be shut down. It refuses uploads from now on.',

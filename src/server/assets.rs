@@ -54,9 +54,16 @@ pub struct Assets(pub &'static [Asset]);
 impl Asset {
     /// Returns the file's folder if the console loads that folder only when a view needs it.
     pub fn folder_on_demand(&self) -> Option<&'static str> {
-        ["access/", "admin/", "manage/", "shared/", "traffic/"]
-            .into_iter()
-            .find(|folder| self.name.starts_with(folder))
+        [
+            "access/",
+            "admin/",
+            "manage/",
+            "settings/",
+            "shared/",
+            "traffic/",
+        ]
+        .into_iter()
+        .find(|folder| self.name.starts_with(folder))
     }
 
     /// Returns the file's media type, by its extension.

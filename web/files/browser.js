@@ -76,10 +76,11 @@ export function browser(place, list, { title = null, link = null, empty }) {
 
 const linkOf = (entry) => (entry.isFolder ? folderLink(entry.bucket, entry.key) : fileLink(entry.id));
 
+// An object's own ACL is not in the list, so its link always gets a token.
+const download = (entry) => anchor(entry.folder ? { id: entry.id } : entry, { className: null, href: `/blobs/${entry.id}?download`, 'aria-label': `${texts.download} ${entry.name}`, download: '' }, texts.download);
+
 function table(entries, selected) {
   const hasCopies = entries.some((entry) => entry.copies !== undefined);
-  // An object's own ACL is not in the list, so its link always gets a token.
-  const download = (entry) => anchor(entry.folder ? { id: entry.id } : entry, { className: null, href: `/blobs/${entry.id}?download`, 'aria-label': `${texts.download} ${entry.name}`, download: '' }, texts.download);
   const row = (entry) => h('tr', { 'data-id': entry.id ?? entry.key },
     h('th', { scope: 'row' }, selected.box(entry), iconOf(entry), h('a', { href: linkOf(entry), className: 'name' }, entry.name), entry.conflict ? h('span', { className: 'chip warn' }, texts.conflict) : null),
     h('td', { className: 'number' }, entry.isFolder ? null : size(entry.size)),
@@ -99,7 +100,8 @@ function grid(entries, selected, pictures) {
   const tile = (entry) => {
     const name = `${entry.id ?? entry.key} ${entry.created}`;
     pictures.set(name, before.get(name) ?? thumbnail(entry));
-    return h('li', { 'data-id': entry.id ?? entry.key }, h('a', { href: linkOf(entry) }, pictures.get(name), entry.name), selected.box(entry));
+    return h('li', { 'data-id': entry.id ?? entry.key }, h('a', { href: linkOf(entry) }, pictures.get(name), entry.name), selected.box(entry),
+      !entry.isFolder && h('span', { className: 'save' }, download(entry)));
   };
   return h('ul', { className: 'tiles' }, entries.map(tile));
 }

@@ -3,15 +3,16 @@
 import { ask, isLocked } from '../api.js';
 import { confirmed, h } from '../dom.js';
 import { failed } from '../notices.js';
-import { buckets as texts, general } from '../texts.js';
+import { buckets as texts, general, titles } from '../texts.js';
 import { isPublic } from './addresses.js';
 
 /** Says who may read a folder. */
 export function readers(bucket, prefix = '') {
   if (!isLocked) return h('span', { className: 'chip' }, texts.open);
-  if (bucket.site) return h('span', { className: 'chip good' }, texts.site);
-  if (isPublic(bucket, prefix)) return h('span', { className: 'chip good' }, bucket.listable ? texts.listable : texts.public);
-  return h('span', { className: 'chip' }, bucket.public_prefixes.some((each) => each.startsWith(prefix)) ? texts.partly : texts.private);
+  if (bucket.site) return h('span', { className: 'chip public' }, texts.site);
+  if (isPublic(bucket, prefix)) return h('span', { className: 'chip public' }, bucket.listable ? texts.listable : texts.public);
+  const isPartly = bucket.public_prefixes.some((each) => each.startsWith(prefix));
+  return h('span', { className: isPartly ? 'chip public' : 'chip' }, isPartly ? texts.partly : texts.private);
 }
 
 /** The buttons that change a bucket. They ask before they reveal or delete anything, and call `done` afterwards. */
@@ -25,8 +26,8 @@ export function settings(bucket, done) {
   const listing = bucket.listable ? button(texts.unlist, set('listable=false'))
     : button(texts.list, set('listable=true'), texts.listTitle(bucket.name), texts.listText, texts.listYes);
   const remove = () => ask(`/-/buckets/${bucket.name}`, { method: 'DELETE' }).then(() => { location.hash = '#/files'; });
-  return [access, isLocked && (bucket.public || bucket.public_prefixes.length > 0) && listing,
-    bucket.keep_versions === 'off' && !bucket.site && button(texts.keepVersions, set('keep_versions=30d')),
+  return [h('a', { className: 'button', href: `#/settings/${bucket.name}` }, titles.settings),
+    access, isLocked && (bucket.public || bucket.public_prefixes.length > 0) && listing,
     isLocked && !bucket.encryption && !bucket.site && button(texts.encrypt, set('encryption=true'), `${texts.encrypt}?`, texts.encryptText, texts.encryptYes),
     button(texts.remove, remove, texts.removeTitle(bucket.name), texts.removeText, texts.removeYes)];
 }

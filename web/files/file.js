@@ -11,7 +11,7 @@ import { file as texts, files, general, spread } from '../texts.js';
 import { fileLink, trail } from './addresses.js';
 import { shownFiles } from './browser.js';
 import { erase } from './changes.js';
-import { preview } from './preview.js';
+import { noPreview, preview } from './preview.js';
 import { anchor, shareButton } from './share.js';
 import { holders, spreadMeter } from './spread.js';
 import { deletion } from './undo.js';
@@ -86,7 +86,7 @@ export function fileView(place, id) {
       h('div', { className: 'row actions' }, shareButton(blob), anchor(blob, { href: `/blobs/${id}`, target: '_blank', rel: 'noopener' }, files.open),
         anchor(blob, { href: `/blobs/${id}?download`, download: '' }, files.download),
         mayChange('write') ? [other, h('label', { className: 'button', htmlFor: 'other' }, texts.replace)] : null, mayChange('delete') ? remove : null),
-      h('section', { className: 'card', 'aria-label': name }, preview(blob) ?? h('p', { className: 'soft' }, texts.noPreview)),
+      h('section', { className: 'card', 'aria-label': name }, preview(blob) ?? noPreview(blob, `/blobs/${id}`)),
       seesNodes ? h('details', { className: 'card' }, h('summary', null, spread.holders), where) : null,
       h('details', { className: 'card' }, h('summary', null, files.details), facts(blob, found)),
       h('details', { className: 'card' }, h('summary', null, texts.commands), terminal(blob, mayChange)));

@@ -2,8 +2,8 @@
 
 import { isLocked } from '../api.js';
 import { h, keepFocus, menu, show } from '../dom.js';
-import { escaped, size, tame } from '../format.js';
-import { asked, notice } from '../notices.js';
+import { escaped, tame } from '../format.js';
+import { asked, failed, notice } from '../notices.js';
 import { may } from '../rights.js';
 import { buckets as texts, files, general, titles } from '../texts.js';
 import { entrances, folderLink, isPublic, pathOf, trail, trashLink } from './addresses.js';
@@ -14,7 +14,6 @@ import { dropInto, picker } from './drop.js';
 import { folderFiles } from './lists.js';
 import { anchor, shareButton } from './share.js';
 import { section as uploads } from './uploads.js';
-import { versionsOf } from './versions.js';
 
 export function folderView(place, name, ...folders) {
   const prefix = folders.join('/').replace(/[^/]$/, '$&/');
@@ -24,25 +23,33 @@ export function folderView(place, name, ...folders) {
   const [facts, others] = [h('p', { className: 'soft about' }), h('span', { className: 'row', 'data-id': '/' })];
   const stale = h('p', { className: 'warning', role: 'status', hidden: true }, texts.stale);
   const site = h('p', { className: 'warning', hidden: true }, texts.siteHint(name));
-  place.append(h('h1', { className: 'trail' }, trail(name, prefix, true)), facts, h('div', { className: 'row actions' }, upload, others), stale, site, uploads);
+  const release = h('div');
+  place.append(h('h1', { className: 'trail' }, trail(name, prefix, true)), facts, h('div', { className: 'row actions' }, upload, others), stale, site, release, uploads);
   const stopDrops = dropInto(mayUpload ? target : null);
   if (!may('read', name, prefix)) { place.append(readableFolders(name, prefix)); return stopDrops; }
 
-  const versions = versionsOf(name, prefix);
+  const versions = h('div');
   let drawn = null;
+  // A new release changes the size of its bucket.
+  let releaseBytes = null;
   const list = folderFiles(name, prefix, ({ bucket, objects, stale: isStale }) => {
     target.bucket = bucket;
     stale.hidden = !isStale;
     // Only `publish` keeps the files of a site and the list of its releases in step.
     if (bucket.site && site.hidden) { site.hidden = false; upload?.remove(); if (site.isConnected) stopDrops(); }
+    if (bucket.site && !prefix && bucket.usage?.bytes !== releaseBytes) import('../manage/live-files.js').then((it) => it.showRelease(release, bucket.name), failed);
+    releaseBytes = bucket.usage?.bytes;
     show(facts, readers(bucket, prefix), bucket.consistency === 'eventual' && h('span', { className: 'chip' }, texts.eventual),
       bucket.encryption && !bucket.site && h('span', { className: 'chip' }, texts.encrypted),
-      bucket.usage && !prefix ? ` ${files.counted(bucket.usage.objects)} · ${size(bucket.usage.bytes)}` : null);
+      bucket.usage && !prefix ? ` ${files.counted(bucket.usage.objects)} · ${texts.used(bucket.usage.bytes)}` : null);
     const hasIndex = objects.some((object) => object.key === `${prefix}index.html`);
     const state = JSON.stringify([{ ...bucket, usage: null }, hasIndex]);
     if (state !== drawn) keepFocus(others, () => show(others, actions(target, hasIndex, () => shown.reload())));
     drawn = state;
-    if (bucket.keep_versions !== 'off' && facts.isConnected && !versions.isConnected) place.append(versions);
+    if (bucket.keep_versions !== 'off' && facts.isConnected && !versions.isConnected) {
+      place.append(versions);
+      import('../manage/versions.js').then((it) => show(versions, it.versionsOf(name, prefix)), failed);
+    }
   });
   const shown = browser(place, list, { empty: notice(texts.empty, mayUpload && texts.emptyHint) });
   return () => { shown.stop(); stopDrops(); };

@@ -42,7 +42,7 @@ function bucketList(place) {
       const buckets = pages.flatMap((page) => page.buckets);
       const none = h('p', { className: 'soft' }, may('read') || may('create') ? texts.none : texts.noneOfKey);
       keepFocus(body, () => show(body, pages.some((page) => page.stale) && h('p', { className: 'warning' }, texts.stale),
-        buckets.length ? table(buckets) : none, pages.at(-1).next !== null && more));
+        buckets.length ? [table(buckets), h('p', { className: 'soft small' }, texts.sizeHint)] : none, pages.at(-1).next !== null && more));
     } catch (error) { show(body, problem(error, load)); }
   });
   load();
@@ -58,7 +58,7 @@ function table(buckets) {
     h('td', { className: 'number' }, bucket.usage && files.counted(bucket.usage.objects)),
     h('td', { className: 'number' }, bucket.usage && size(bucket.usage.bytes)),
     h('td', { className: 'act' }, readers(bucket)));
-  const heads = [texts.contents, files.size, texts.readers].map((text) => h('th', { scope: 'col', className: 'number' }, text));
+  const heads = [texts.contents, texts.withMetadata, texts.readers].map((text) => h('th', { scope: 'col', className: 'number' }, text));
   return h('table', { className: 'buckets' }, h('thead', null, h('tr', null, h('th', { scope: 'col' }, files.name), heads)), h('tbody', null, buckets.map(row)));
 }
 

@@ -3,8 +3,9 @@
 import { ask } from '../api.js';
 import { h, show } from '../dom.js';
 import { called } from '../format.js';
+import { icon } from '../icons.js';
 import { why } from '../notices.js';
-import { opening } from './share.js';
+import { anchor, opening } from './share.js';
 import { file as texts, general } from '../texts.js';
 
 /** How much of a text is shown, in bytes. */
@@ -21,7 +22,7 @@ export function preview(blob, among = false) {
   const [kind] = blob.media_type.split(';')[0].trim().toLowerCase().split('/');
   const preload = among ? 'none' : 'metadata';
   // Not every browser knows every picture, sound and film.
-  const onerror = ({ target }) => target.replaceWith(h('p', { className: 'soft' }, texts.noPreview));
+  const onerror = ({ target }) => target.replaceWith(noPreview(blob, source));
   const shown = (tag, properties) => {
     const target = h(tag, { ...properties, onerror });
     opening(blob, source).then((address) => { target.src = address; }, () => onerror({ target }));
@@ -34,6 +35,10 @@ export function preview(blob, among = false) {
   if (isText(blob.media_type)) return text(source, blob.size);
   return null;
 }
+
+/** An icon and a download, in place of a file that the browser cannot show. */
+export const noPreview = (blob, source) => h('div', { className: 'notice unshown' }, icon('file'), h('p', { className: 'soft' }, texts.noPreview),
+  anchor(blob, { href: `${source}${source.includes('?') ? '&' : '?'}download`, download: '' }, texts.save));
 
 function text(source, bytes) {
   const box = h('pre', { tabIndex: 0, 'aria-label': texts.preview }, general.loading);

@@ -9,6 +9,7 @@ import { date, tame } from '../format.js';
 import { asked, failed, notice, problem } from '../notices.js';
 import { files, general, titles } from '../texts.js';
 import { connectLines } from './connect.js';
+import { permissionLines } from './permissions.js';
 import { policiesCards } from './policies.js';
 import { keys as texts } from './texts.js';
 
@@ -36,7 +37,7 @@ function table(keys, done) {
   const names = namesOf(keys);
   const row = (key) => h('tr', { 'data-id': key.id },
     h('th', { scope: 'row' }, h('span', { className: 'strong' }, tame(key.name)), h('code', { className: 'soft' }, key.id)),
-    h('td', { 'data-label': texts.rights }, h('code', null, tame(key.may.join(' ')))),
+    h('td', { 'data-label': texts.rights }, permissionLines(key.may)),
     h('td', { 'data-label': texts.creator }, creator(key.created_by, names), key.created && note(date(key.created))),
     h('td', { 'data-label': texts.lastUsed }, key.last_used ? hourFrom(key.last_used) : texts.never),
     h('td', { 'data-label': texts.expires }, expiry(key), key.successor && note(texts.successor(key.successor))),

@@ -14,7 +14,7 @@ import { space as texts } from './texts.js';
 /** Only the largest entries get a row. The total includes all. */
 const MAX_ROWS = 200;
 
-const entryOf = (name, path) => ({ name, path, files: 0, current: 0, earlier: 0, unfinished: 0 });
+const entryOf = (name, path) => ({ name, path, files: 0, current: 0, earlier: 0, unfinished: 0, counted: 0 });
 const bytesOf = ({ current, earlier, unfinished }) => current + earlier + unfinished;
 
 export function spaceView(place, bucket, ...folders) {
@@ -60,6 +60,7 @@ async function countAll(add, signal) {
   for await (const { name, usage } of itemsOf('/-/buckets', {}, 'buckets', signal)) {
     if (!may('read', name)) continue;
     add(name, name, 'unfinished', usage?.unfinished_bytes ?? 0);
+    add(name, name, 'counted', usage?.bytes ?? 0);
     await countFolder(name, '', (_name, _path, kind, bytes) => add(name, name, kind, bytes), signal);
   }
   if (!may('read')) return '';
@@ -68,11 +69,11 @@ async function countAll(add, signal) {
   return [trash > 0 && [texts.trash(trash), ' ', trashLink('', texts.toTrash), h('br')], cached > 0 && texts.cache(cached)];
 }
 
-/** Unfinished uploads are known only for whole buckets. */
+/** Unfinished uploads and the size with metadata are known only for whole buckets. */
 function table(entries, total, isOfBuckets) {
-  const heads = texts.heads.slice(0, isOfBuckets ? 4 : 3);
+  const heads = texts.heads.slice(0, isOfBuckets ? 5 : 3);
   const row = (entry) => {
-    const cells = [count(entry.files), size(entry.current), size(entry.earlier), size(entry.unfinished)];
+    const cells = [count(entry.files), size(entry.current), size(entry.earlier), size(entry.unfinished), entry.path ? size(entry.counted) : null];
     const name = entry.path ? [icon(isOfBuckets ? 'bucket' : 'folder'), h('a', { href: `#/space/${escaped(entry.path)}`, className: 'name' }, tame(entry.name))] : entry.name;
     return h('tr', { 'data-id': entry.name, className: entry === total && 'strong' },
       h('th', { scope: 'row' }, name, entry !== total && h('progress', { max: bytesOf(total) || 1, value: bytesOf(entry), 'aria-label': texts.share(entry.name) })),

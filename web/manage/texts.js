@@ -71,8 +71,8 @@ export const links = {
 };
 
 export const space = {
-  lead: 'The sizes of current files, earlier versions and unfinished uploads, before they are compressed and copied.', none: 'Nothing is stored here.',
-  heads: ['Files', 'Current', 'Versions', 'Uploads'], share: (name) => `The share of ${name}`,
+  lead: 'The sizes of current files, earlier versions and unfinished uploads, before they are compressed and copied. The list of buckets shows their size with metadata, as a quota counts it: the name and the headers of each file, and 512 bytes more.', none: 'Nothing is stored here.',
+  heads: ['Files', 'Current', 'Versions', 'Uploads', 'With metadata'], share: (name) => `The share of ${name}`,
   direct: 'In no subfolder', total: 'Total', counting: 'Counting…', all: 'All buckets',
   cache: (bytes) => `This node also caches ${size(bytes)}, while it has room.`,
   trash: (bytes) => `This node also keeps ${size(bytes)} in its trash, while it has room.`, toTrash: 'Open the trash',

@@ -5,7 +5,7 @@ import { h, keepFocus, show, toast, when } from '../dom.js';
 import { size, tame } from '../format.js';
 import { failed, notice, problem } from '../notices.js';
 import { may } from '../rights.js';
-import { anchor } from './share.js';
+import { anchor } from '../files/share.js';
 import { files, general, versions as texts } from '../texts.js';
 
 /** A section that lists the versions when somebody opens it. */

@@ -78,8 +78,8 @@ export class NetworkMap {
       svg('circle', { class: 'room', r: 15 * scale }),
       member.self ? svg('circle', { class: 'halo', r: 13.5 * scale }) : null,
       svg('path', { d: shape(member.state), transform: `scale(${scale})` }),
-      svg('text', { y: below ? 34 : member.self ? -38 : -24 }, name),
-      member.self ? svg('text', { class: 'soft', y: below ? 49 : -23 }, texts.self) : null,
+      svg('text', { y: below ? 36 : member.self ? -41 : -24 }, name),
+      member.self ? svg('text', { class: 'soft', y: below ? 52 : -24 }, texts.self) : null,
       svg('title', null, `${name}: ${member.state}`));
     return group;
   }

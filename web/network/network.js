@@ -5,6 +5,7 @@ import { h, show } from '../dom.js';
 import { date } from '../format.js';
 import { calmly, follow, inTurn } from '../live.js';
 import { notice, problem } from '../notices.js';
+import { mayChangeNodes } from '../rights.js';
 import { general, messages, network as texts, operating } from '../texts.js';
 import { addButton, memberButtons } from './changes.js';
 import { showDisks } from './disks.js';
@@ -25,7 +26,7 @@ export function networkView(place) {
   let said = new Map();
   const links = Object.entries({ ...operating, messages: messages.title }).map(([view, title]) => h('a', { className: 'button', href: `#/${view}` }, title));
   place.append(h('div', { className: 'title' }, h('h1', null, texts.title), h('div', { className: 'row' }, add, links)),
-    h('section', { className: 'card' }, h('h2', null, texts.table), table, alone), numbers, backup, disks,
+    h('section', { className: 'card' }, h('h2', null, texts.table), table, alone, !mayChangeNodes() && h('p', { className: 'soft small' }, texts.needsAdminKey)), numbers, backup, disks,
     h('section', { className: 'card' }, h('h2', null, texts.gossip), h('p', { className: 'soft' }, texts.lead), map.element));
 
   // What members say of themselves is asked with every look, not with every hint: the node asks them, so it takes a moment longer.

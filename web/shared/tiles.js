@@ -1,7 +1,9 @@
-// Completes the tiles that have no thumbnail. A video shows its first frame. Any other file shows its name and its type,
-// because a grid of originals would cost megabytes for each tile.
+// Completes the tiles that have no thumbnail. A video shows its first frame. Any other file shows an icon, its name and
+// a download, because a grid of originals would cost megabytes for each tile.
 
 import { h } from '../dom.js';
+import { icon } from '../icons.js';
+import { viewer as texts } from './texts.js';
 
 /** A browser allows only so many players, so a tile has one only while it is near the screen. */
 const nearby = new IntersectionObserver((changes) => {
@@ -17,9 +19,12 @@ const nearby = new IntersectionObserver((changes) => {
 /** @param {HTMLAnchorElement} tile */
 export function completeTile(tile) {
   const picture = tile.querySelector('img');
-  tile.dataset.type = tile.textContent.split('.').at(-1).toUpperCase();
   function onError() {
+    if (!picture.isConnected) return;
     picture.remove();
+    tile.prepend(icon(tile.classList.contains('video') ? 'file' : 'picture'));
+    const href = `${tile.href}${tile.search ? '&' : '?'}download`;
+    tile.after(h('a', { className: 'save', href, download: '', 'aria-label': `${texts.download} ${tile.textContent}` }, texts.download));
     if (tile.classList.contains('video')) nearby.observe(tile);
   }
   picture.addEventListener('error', onError);
