@@ -95,10 +95,7 @@ impl BucketEdit {
                     "{name:?} is not a setting that can be edited. These are: {known}."
                 )));
             };
-            if change.from == change.to {
-                continue;
-            }
-            let is_removal = change.to.is_null();
+            let is_removal = change.to.is_null() && !change.from.is_null();
             if *action == Action::PutBucketPolicy && is_removal {
                 actions.push(Action::DeleteBucketPolicy);
             } else {

@@ -1,4 +1,6 @@
 //! The routes behind the console's forms for the settings of a bucket.
+//!
+//! Besides the admin right, each setting needs the action by which S3 reads or changes it.
 
 use actix_web::web::Data;
 use actix_web::{HttpRequest, HttpResponse, get, patch};
@@ -51,7 +53,7 @@ pub(crate) async fn show_settings(
     service.barriers.pass().await?;
     let principal = auth::principal(&request);
     for action in READ_ACTIONS {
-        service.authorize_unless_denied(&principal, action, Resource::Bucket(&name))?;
+        service.authorize(&principal, action, Resource::Bucket(&name))?;
     }
     let bucket = service.buckets.bucket(&name)?.ok_or(Error::UnknownBucket)?;
     let owner = service.owner_settings()?;
@@ -95,7 +97,7 @@ pub(crate) async fn edit_settings(
     service.barriers.pass().await?;
     let principal = auth::principal(&request);
     for action in edit.actions()? {
-        service.authorize_unless_denied(&principal, action, Resource::Bucket(&name))?;
+        service.authorize(&principal, action, Resource::Bucket(&name))?;
     }
     note(&request, |details| details.change = Some(edit.summary()));
 

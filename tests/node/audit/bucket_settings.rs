@@ -122,3 +122,49 @@ fn a_deny_of_an_s3_action_holds_for_the_settings_too() {
         assert_eq!(edit(&node, &key, &changes).status, status, "{changes}");
     }
 }
+
+#[test]
+fn a_setting_needs_the_right_to_its_s3_action() {
+    let _world = virtual_time();
+    let node = node_with_bucket();
+    let statement = json!({
+        "Effect": "Allow", "Action": "gossip:Admin", "Resource": "arn:aws:s3:::app",
+    });
+    let document = json!({"Version": "2012-10-17", "Statement": [statement]});
+    let body = json!({"document": document.to_string()}).to_string();
+    let headers = [("content-type", "application/json")];
+    let stored = node.ask_with(
+        ROOT,
+        "PUT",
+        "/-/policies/quotas",
+        &headers,
+        Some(body.as_bytes()),
+    );
+    assert!(stored.status < 300, "{}", stored.text());
+    let key = node.issue_with(&json!({"policies": ["quotas"]}));
+
+    assert_eq!(node.ask(&key, "GET", "/-/settings/app").status, 403);
+    let names = settings(&node);
+    let mut allowed = Vec::new();
+    for name in names.as_object().unwrap().keys() {
+        if edit(&node, &key, &json!({name: {"from": null, "to": null}})).status != 403 {
+            allowed.push(name.as_str());
+        }
+    }
+    allowed.sort_unstable();
+    let without_s3_action = [
+        "is_eventual",
+        "is_uncompressed",
+        "max_bytes",
+        "max_objects",
+        "trash",
+    ];
+    assert_eq!(allowed, without_s3_action);
+
+    let admin = node.issue(&["admin:app"]);
+    assert_eq!(node.ask(&admin, "GET", "/-/settings/app").status, 200);
+    for (name, value) in names.as_object().unwrap() {
+        let answer = edit(&node, &admin, &json!({name: {"from": value, "to": value}}));
+        assert_eq!(answer.status, 204, "{name}");
+    }
+}
