@@ -312,8 +312,8 @@ fn a_digest_that_is_met_is_stored_and_one_that_is_not_publishes_nothing() {
         assert_eq!(
             node.put_with("/a.txt", &[(field, "md5=:AAAA:")], b"bytes")
                 .status,
-            201,
-            "another algorithm is not ours to judge"
+            400,
+            "a digest that is not verified must not look as if it was"
         );
     }
 }
