@@ -77,7 +77,7 @@ pub enum ClientCommand {
                       src.tar --copies 2"
     )]
     Put(put::PutArgs),
-    /// Download and verify blobs or folders; a partial download is resumed
+    /// Download and verify blobs or folders, or print them with `cat`; partial downloads resume
     #[command(
         alias = "download",
         after_help = "Example: gossip-cdn get \
@@ -88,7 +88,8 @@ pub enum ClientCommand {
                       --from http://127.0.0.1:7701,http://127.0.0.1:7702"
     )]
     Get(get::GetArgs),
-    /// List a bucket or a folder; without a path, the buckets and the blobs outside them
+    /// List a bucket or a folder, or describe a file with `stat`; without a path, list the buckets
+    /// and the blobs outside them
     #[command(
         alias = "list",
         after_help = "Example: gossip-cdn ls photos/2026\n         gossip-cdn ls --name photo \
@@ -96,10 +97,13 @@ pub enum ClientCommand {
     )]
     Ls(files::list::LsArgs),
     /// Print files to standard output
-    #[command(after_help = "Example: gossip-cdn cat notes/todo.txt")]
+    #[command(hide = true, after_help = "Example: gossip-cdn cat notes/todo.txt")]
     Cat(get::CatArgs),
     /// Show the size, type and version of a file, or the settings of a bucket
-    #[command(after_help = "Example: gossip-cdn stat photos/2026/beach.jpg")]
+    #[command(
+        hide = true,
+        after_help = "Example: gossip-cdn stat photos/2026/beach.jpg"
+    )]
     Stat(files::stat::StatArgs),
     /// Copy files or folders to, from or between buckets
     ///

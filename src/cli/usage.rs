@@ -22,9 +22,7 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Servers", &["demo", "node", "bootstrap"]),
     (
         "Files",
-        &[
-            "put", "get", "ls", "cat", "stat", "cp", "mv", "rm", "trash", "du", "share",
-        ],
+        &["put", "get", "ls", "cp", "mv", "rm", "trash", "du", "share"],
     ),
     ("Web sites and caches", &["publish", "site", "traffic"]),
     ("Setup", &["bucket", "key", "import", "setup"]),
