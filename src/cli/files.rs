@@ -16,6 +16,7 @@ pub(crate) mod remove;
 mod sides;
 pub(crate) mod space;
 pub(crate) mod stat;
+pub(crate) mod targets;
 
 use std::fmt;
 use std::str::FromStr;

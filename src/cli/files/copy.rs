@@ -26,6 +26,7 @@ use serde_json::json;
 
 use super::key_ref::KeyRef;
 use super::sides::{Side, Sides, bucket_path};
+use super::targets::Targets;
 use super::{AT_ONCE, Amount, Operand, announce, resolve_in_own_network};
 use crate::address::BlobName;
 use crate::client::{Client, collect};
@@ -129,6 +130,7 @@ struct Copier<'a> {
     client: &'a Client,
     originals: Originals,
     options: CopyOptions,
+    targets: &'a Targets,
 }
 
 /// The source and the destination of a copy, after their sides were found.
@@ -147,11 +149,13 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
         connection,
     } = arguments;
     let client = &connection.client().await?;
+    let targets = &Targets::default();
     let copier = Copier {
         screen,
         client,
         originals,
         options,
+        targets,
     };
     let mut directions = Vec::new();
     for source in &sources {
@@ -176,6 +180,7 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
                     screen,
                     client,
                     options,
+                    targets,
                 };
                 Box::pin(upload.run(from, to)).await
             }
@@ -184,6 +189,7 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
                     screen,
                     client,
                     options,
+                    targets,
                 };
                 Box::pin(download.run(from, to)).await
             }
@@ -565,6 +571,7 @@ impl Copier<'_> {
             }
             return Ok(());
         }
+        self.targets.claim(&copy.to.to_string())?;
         if self.options.dry_run {
             self.check_destination(copy).await?;
             return Ok(());

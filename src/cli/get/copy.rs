@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::files::copy::{CopyOptions, report_copy};
 use crate::files::key_ref::KeyRef;
+use crate::files::targets::Targets;
 use crate::files::{Amount, Operand};
 use crate::screen::{Screen, printable};
 
@@ -28,6 +29,7 @@ pub(crate) struct Download<'a> {
     pub(crate) screen: &'a Screen,
     pub(crate) client: &'a Client,
     pub(crate) options: CopyOptions,
+    pub(crate) targets: &'a Targets,
 }
 
 impl Download<'_> {
@@ -92,7 +94,8 @@ impl Download<'_> {
         total.add(wanted.extent.size);
         let to = path.display().to_string();
         report_copy(screen, self.options, &label, &to, wanted.extent.size)?;
-        screen.note(&self.options.summary(total));
+        let summary = self.options.summary(total);
+        screen.note(&printable(&format!("{summary} to {to} on this machine")));
         Ok(())
     }
 
@@ -173,6 +176,7 @@ impl Download<'_> {
         output: &Path,
         path: &Path,
     ) -> Result<(), CommandError> {
+        self.targets.claim(&path.display().to_string())?;
         if holds(path, wanted)? {
             return Ok(());
         }

@@ -10,6 +10,7 @@
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
+use gossip_cdn_client::get::partial::replace;
 use gossip_cdn_client::get::{DownloadError, WantedBlob, describe, holds};
 use gossip_cdn_model::BlobId;
 use gossip_cdn_schema::keys::is_folder;
@@ -118,9 +119,13 @@ pub(super) async fn download_as(
         Err(DownloadError::Failed(error)) => return Err(error),
     }
 
-    let write_error = |error| CommandError::of_file("write", path, &error);
-    fs::create_dir_all(path.parent().unwrap_or(output)).map_err(write_error)?;
-    fs::rename(&temporary, path).map_err(write_error)
+    let moved = fs::create_dir_all(path.parent().unwrap_or(output))
+        .and_then(|()| replace(&temporary, path));
+    if moved.is_err() {
+        // The first error says more than one of the cleanup would.
+        fs::remove_file(&temporary).ok();
+    }
+    moved.map_err(|error| CommandError::of_file("write", path, &error))
 }
 
 /// Returns whether a download could use `name` for a temporary file. File systems may ignore case.

@@ -18,6 +18,7 @@ use crate::error::{CommandError, Tally};
 use crate::files::Amount;
 use crate::files::copy::{CopyOptions, report_copy, target_file};
 use crate::files::key_ref::KeyRef;
+use crate::files::targets::Targets;
 use crate::screen::{Screen, printable};
 
 /// One run of `cp` from this machine.
@@ -25,6 +26,7 @@ pub(crate) struct LocalCopy<'a> {
     pub(crate) screen: &'a Screen,
     pub(crate) client: &'a Client,
     pub(crate) options: CopyOptions,
+    pub(crate) targets: &'a Targets,
 }
 
 impl LocalCopy<'_> {
@@ -115,7 +117,9 @@ impl LocalCopy<'_> {
             screen,
             client,
             options,
+            targets,
         } = *self;
+        targets.claim(&to.to_string())?;
         let existing = match to.file(client).await {
             Ok(page) => page.objects.into_iter().next(),
             Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)) => {

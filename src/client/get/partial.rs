@@ -8,10 +8,12 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use gossip_cdn_model::ContentHash;
 use gossip_cdn_model::blocks::Extent;
+use rustix::fs::OFlags;
 
 use super::hasher::BlockHasher;
 use crate::error::Error;
@@ -38,6 +40,8 @@ impl PartialFile {
             .write(true)
             .create(true)
             .truncate(false)
+            // Another user of the folder may have put a link there, to any file of ours.
+            .custom_flags(OFlags::NOFOLLOW.bits().cast_signed())
             .open(&path)
             .map_err(cannot_write)?;
         match file.try_lock() {
@@ -84,8 +88,19 @@ impl PartialFile {
     pub(super) fn rename_to(self, target: &Path) -> Result<(), Error> {
         let cannot_write = |error: io::Error| Error::of_file("write", target, &error);
         self.file.sync_all().map_err(cannot_write)?;
-        std::fs::rename(&self.path, target).map_err(cannot_write)
+        replace(&self.path, target).map_err(cannot_write)
     }
+}
+
+/// Renames the file `new` to `target`. If that replaces a file, its permissions stay, so that a
+/// private file does not become readable for others.
+pub fn replace(new: &Path, target: &Path) -> io::Result<()> {
+    if let Ok(old) = target.symlink_metadata()
+        && old.is_file()
+    {
+        std::fs::set_permissions(new, old.permissions())?;
+    }
+    std::fs::rename(new, target)
 }
 
 /// Returns the BLAKE3 hash of the file at `path`.

@@ -3,9 +3,12 @@
 //! They use real processes, because only those can have a working folder of their own.
 
 use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
 
 use gossip_cdn_cluster::Node;
+use gossip_cdn_protocol::BlobId;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use tempfile::TempDir;
 
 use super::cli::{Ended, at, command, feed_command};
@@ -194,7 +197,51 @@ fn cp_does_not_leave_its_folder_through_a_symbolic_link() {
     desk.node.write("/shop/in/link/photo.jpg", b"theirs");
     desk.write("out/other", "");
     let root = desk.folder.path();
-    std::os::unix::fs::symlink(root.join("m"), root.join("out/link")).unwrap();
+    symlink(root.join("m"), root.join("out/link")).unwrap();
     desk.run("cp -rfT s3://shop/in ./out", 4);
     assert_eq!(desk.local("m/photo.jpg"), "photo");
+}
+
+#[test]
+fn two_files_of_one_command_never_go_to_the_same_place() {
+    let desk = Desk::new();
+    for folder in ["a", "b"] {
+        desk.write(&format!("{folder}/x"), folder);
+        desk.run(&format!("cp ./{folder}/x s3://shop/{folder}/"), 0);
+    }
+    desk.run("cp -f ./a/x ./b/x s3://shop/up/", 4);
+    desk.run("cp -f s3://shop/a/x s3://shop/b/x ./m/", 4);
+    desk.run("mv -f shop/a/x shop/b/x shop/moved/", 4);
+    assert_eq!(desk.local("m/x"), "a");
+    let stored = ["up/x", "moved/x", "b/x"].map(|key| desk.stored(&format!("shop/{key}")));
+    assert_eq!(stored, ["a", "a", "b"]);
+}
+
+#[test]
+fn a_download_follows_no_planted_link_and_keeps_the_mode_of_the_file_that_it_replaces() {
+    let desk = Desk::new();
+    desk.run("cp m/sub/b.txt s3://shop/in", 0);
+    let photo = desk.folder.path().join("m/photo.jpg");
+    let id = BlobId::of_key(OwnerId::FOUNDER, "shop", "in");
+    let link = desk
+        .folder
+        .path()
+        .join(format!("m/sub/.gossip-cdn-{id}.part"));
+    symlink(&photo, link).unwrap();
+    desk.run("cp s3://shop/in ./m/sub/", 1);
+    assert_eq!(desk.local("m/photo.jpg"), "photo");
+
+    for line in [
+        "cp -f s3://shop/in ./m/photo.jpg",
+        "get shop/in -o m/photo.jpg",
+    ] {
+        desk.write("m/photo.jpg", "photo");
+        fs::set_permissions(&photo, fs::Permissions::from_mode(0o600)).unwrap();
+        desk.run(line, 0);
+        assert_eq!(desk.local("m/photo.jpg"), "b");
+        assert_eq!(
+            photo.metadata().unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+    }
 }

@@ -1,0 +1,24 @@
+//! Keeps one command from writing two files to the same place.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use crate::error::CommandError;
+use crate::screen::printable;
+
+/// The places to which one `cp` or `mv` has begun to write.
+#[derive(Default)]
+pub(crate) struct Targets(RefCell<BTreeSet<String>>);
+
+impl Targets {
+    /// Reserves `target` for one file. Fails if the command has another file for it, which
+    /// `--force` would replace, and whose source a move has deleted.
+    pub(crate) fn claim(&self, target: &str) -> Result<(), CommandError> {
+        if self.0.borrow_mut().insert(target.to_owned()) {
+            return Ok(());
+        }
+        Err(CommandError::Conflict(printable(&format!(
+            "another file of this command goes to {target} too; give this one another name"
+        ))))
+    }
+}
