@@ -72,9 +72,11 @@ impl Site {
     /// or a login server may own it, and otherwise unchanged.
     pub(crate) fn path_for_source(&self, name: &SiteName, path_and_query: &str) -> String {
         let path = path_and_query.split('?').next().unwrap_or_default();
-        if let Some(spellings) = Spellings::of_request(path)
+        // Most paths are canonical already, and then need not be compared with the rules.
+        if let Some(canonical) = canonical(path_and_query)
+            && canonical != path_and_query
+            && let Some(spellings) = Spellings::of_request(path)
             && self.needs_canonical_path(name, &spellings)
-            && let Some(canonical) = canonical(path_and_query)
         {
             return canonical;
         }
