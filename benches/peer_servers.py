@@ -18,16 +18,9 @@ import sys
 from pathlib import Path
 
 import harness
+from harness import free_port
 
 wait_until = functools.partial(harness.wait_until, seconds=180, pause=0.1)
-_PORTS = iter(range(20_000, 30_000))
-
-
-def free_port():
-    """Returns a port that no outgoing connection gets, so it stays free while a server is down."""
-    for port in _PORTS:
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", port)):
-            return port
 
 
 def is_listening(port):

@@ -8,15 +8,19 @@ It needs only the standard library. A suite's `run` script puts this folder on t
 """
 
 import atexit
+import contextlib
 import http.client
+import itertools
 import json
 import os
 import re
 import select
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
+import threading
 import time
 from pathlib import Path
 from typing import NamedTuple
@@ -26,6 +30,9 @@ NOT_SENT, NO_ANSWER = "not sent", "no answer"
 # Seconds that a node may take to start or to stop. A start with a million objects checks their indexes.
 PROCESS_DEADLINE = 180
 _START = time.monotonic()
+# Scripts that run at the same time begin far from each other. `cluster/src/ports.rs` uses the ports above these.
+_PORTS = (16_000 + offset % 8_000 for offset in itertools.count(os.getpid() * 1_237))
+_PORTS_LOCK = threading.Lock()
 
 
 def now():
@@ -49,6 +56,20 @@ def wait_until(what, probe, seconds=60, pause=0.005):
         expect(now() <= deadline, f"waited {seconds} s in vain until {what}")
         time.sleep(pause)
     return result
+
+
+def free_port():
+    """A port that the system gives to no socket that asks for any, so it stays free while its server is down."""
+    with _PORTS_LOCK:
+        for port in itertools.islice(_PORTS, 8_000):
+            with contextlib.suppress(OSError), socket.create_server(("", port)):
+                return port
+    raise Failure("no port is free")
+
+
+def free_address():
+    """A free port on loopback, as `HOST:PORT`."""
+    return f"127.0.0.1:{free_port()}"
 
 
 def block_size(length):
@@ -126,11 +147,11 @@ class Node:
     # The value of `--listen`, if it is not the address at which the node is reached.
     listen = None
 
-    def __init__(self, binary, data, *flags, listen="127.0.0.1:0", root_key=None, host=None, log=None, role="node"):
+    def __init__(self, binary, data, *flags, listen=None, root_key=None, host=None, log=None, role="node"):
         self.binary = binary
         self.data = data
         self.flags = [*flags]
-        self.authority = listen
+        self.authority = listen or free_address()
         self.root_key = root_key
         self.host = host
         self.log = log

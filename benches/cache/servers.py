@@ -12,8 +12,8 @@ import time
 from pathlib import Path
 
 import peer_servers
-from harness import Node, wait_until
-from peer_servers import free_port, is_listening
+from harness import Node, free_port, wait_until
+from peer_servers import is_listening
 
 NAME = "www.example.org"
 KEY = "root:a-secret-for-measurements"

@@ -17,10 +17,10 @@ from pathlib import Path
 from statistics import median
 from urllib.parse import urlencode
 
-from harness import peak_mib
+from harness import free_port, peak_mib
 from load import BUCKET, CONNECTIONS, fill, presigned, rate, start_wrk
 from nodes import FOLDER, KEY, MIB, SECRET, Node, client, send
-from peer_servers import Garage, LocalHost, Nginx, free_port
+from peer_servers import Garage, LocalHost, Nginx
 
 SECONDS = 4
 FILES, FILE_SIZE = 10_000, 10 * 1024

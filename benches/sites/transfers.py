@@ -12,9 +12,8 @@ import time
 from pathlib import Path
 from statistics import median
 
-from harness import peak_mib, wait_until
+from harness import free_port, peak_mib, wait_until
 from hosts import Peer, Site
-from peer_servers import free_port
 from servers import NAME, get
 
 

@@ -12,7 +12,6 @@ import os
 import random
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import threading
@@ -20,7 +19,7 @@ import time
 import unittest
 from pathlib import Path
 
-from harness import Connection, Node, expect, temporary_folder, wait_until
+from harness import Connection, Node, expect, free_address, temporary_folder, wait_until
 
 TARGET = os.environ["TARGET"]
 BINARY = os.environ.get("BINARY", f"{TARGET}/debug/gossip-cdn")
@@ -235,8 +234,7 @@ class AtMinio(AnyPlace, unittest.TestCase):
         super().setUp()
         self.bucket = self.folder / "minio/backups"
         self.bucket.mkdir(parents=True)
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.minio = "%s:%d" % free.getsockname()
+        self.minio = free_address()
         variables = {"PATH": f"{os.environ['PATH']}:{TARGET}/peers/bin", "HOME": self.folder, "MINIO_BROWSER": "off"}
         variables |= {"MINIO_ROOT_USER": MINIO_KEY[0], "MINIO_ROOT_PASSWORD": MINIO_KEY[1], "MINIO_UPDATE": "off"}
         minio = subprocess.Popen(["minio", "server", "--quiet", "--address", self.minio, self.bucket.parent], env=variables)

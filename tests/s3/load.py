@@ -6,7 +6,6 @@ import hmac
 import http.client
 import os
 import re
-import socket
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -38,11 +37,6 @@ def presigned(server, method, key, more="", credentials=(KEY, SECRET)):
     request = f"{method}\n/{BUCKET}/{key}\n{query}{more}\nhost:{server}\n\nhost\nUNSIGNED-PAYLOAD"
     said = f"AWS4-HMAC-SHA256\n{NOW}\n{SCOPE}\n{hashlib.sha256(request.encode()).hexdigest()}"
     return f"/{BUCKET}/{key}?{query}{more}&X-Amz-Signature={hmac.digest(signing_key, said.encode(), 'sha256').hex()}"
-
-
-def free_address():
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        return free.getsockname()
 
 
 def fill(server, prefix, count, size):

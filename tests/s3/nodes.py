@@ -78,7 +78,7 @@ class Node(harness.Node):
     binary = os.environ["TARGET"] + "/debug/gossip-cdn"
     started = []
 
-    def __init__(self, *flags, log=None, has_root_key=True, listen="127.0.0.1:0", data=None, variables=(), may_encrypt=True):
+    def __init__(self, *flags, log=None, has_root_key=True, listen=None, data=None, variables=(), may_encrypt=True):
         quiet = [] if log else ["--log", "error"]
         super().__init__(self.binary, data or FOLDER / uuid.uuid4().hex, "--no-bootstrap", *flags, *quiet, listen=listen, log=log)
         self.environment = {name: value for name, value in os.environ.items() if has_root_key or "AWS_" not in name}

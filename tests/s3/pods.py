@@ -20,8 +20,7 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
-from harness import expect, wait_until
-from load import free_address
+from harness import expect, free_address, free_port, wait_until
 from nodes import FOLDER, Node, WithOwnNodes, ahead_by, send
 from provider import Provider, encoded
 
@@ -69,9 +68,9 @@ class Cluster:
         (self.folder / "accounts.key").write_bytes(self.key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()))
         (self.folder / "tokens").write_text("token,admin,1,system:masters\n")
 
-        etcd = "http://%s:%s" % free_address()
+        etcd = f"http://{free_address()}"
         self.serve("etcd", f"--listen-client-urls={etcd}", f"--advertise-client-urls={etcd}", "--listen-peer-urls=http://127.0.0.1:0")
-        host, port = free_address()
+        host, port = "127.0.0.1", free_port()
         self.serve(
             "kube-apiserver",
             f"--etcd-servers={etcd}",

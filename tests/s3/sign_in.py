@@ -13,8 +13,7 @@ import uuid
 from contextlib import closing
 from pathlib import Path
 
-from harness import Connection, wait_until
-from load import free_address
+from harness import Connection, free_address, wait_until
 from nodes import FOLDER, Node, WithOwnNodes, send
 from test_policies import bearer, document, statement
 
@@ -84,7 +83,7 @@ class SignIn:
     def setUp(self):
         super().setUp()
         # As behind a load balancer, a sign-in begins at the first node, and comes back to the second.
-        second, provider, self.driver = ("%s:%s" % free_address() for _ in range(3))
+        second, provider, self.driver = (free_address() for _ in range(3))
         self.first = Node("--public-url", f"http://{second}")
         self.second = Node("--join", self.first.ask("POST", "/-/invitations")["invitation"], listen=second)
         self.start_provider(provider, f"http://{second}/")

@@ -22,9 +22,8 @@ from pathlib import Path
 
 import harness
 from botocore.exceptions import ClientError
-from harness import Connection, now, wait_until
+from harness import Connection, free_address, now, wait_until
 from inventory import differences, inventory
-from load import free_address
 from nodes import FOLDER, KEY, MIB, SECRET, Node, WithBucket, client, network, send
 from receiver import Receiver
 from test_import import REMOTE, TOMORROW, AnySource, Following, losses, public
@@ -144,14 +143,14 @@ class WithPrograms(unittest.TestCase):
 
     def start_minio(self, **variables):
         """Returns its URL. mc knows it as `old`."""
-        address = "%s:%s" % free_address()
+        address = free_address()
         self.serve(address, "/minio/health/cluster", "minio", "server", "minio", "--address", address, MINIO_ROOT_USER=KEY, MINIO_ROOT_PASSWORD=SECRET, MINIO_BROWSER="off", MINIO_KMS_SECRET_KEY=KMS_KEY, **variables)
         os.environ["MC_HOST_old"] = f"http://{KEY}:{SECRET}@{address}"
         return f"http://{address}"
 
     def start_nginx(self, upstream):
         """Returns the URL of a proxy for that MinIO."""
-        address = "%s:%s" % free_address()
+        address = free_address()
         (self.folder / "nginx.conf").write_text(NGINX % (address, upstream))
         self.serve(address, "/minio/health/live", "nginx", "-e", "stderr", "-p", ".", "-c", "nginx.conf")
         return f"http://{address}"

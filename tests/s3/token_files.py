@@ -18,8 +18,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
-from harness import Connection, expect, wait_until
-from load import free_address
+from harness import Connection, expect, free_address, wait_until
 from nodes import FOLDER, Node, WithOwnNodes, send
 from provider import AUDIENCE, Provider
 from test_policies import ROOT, bearer, document, statement, verdict
@@ -118,7 +117,7 @@ class Rclone(Library):
     """A running rclone, which is told by HTTP what to copy. It keeps its client of S3 between two copies."""
 
     def __init__(self, environment):
-        self.address = "%s:%s" % free_address()
+        self.address = free_address()
         flags = "--s3-provider Other --s3-env-auth --s3-no-check-bucket --log-level ERROR".split()
         super().__init__([RCLONE / "bin/rclone", "rcd", "--rc-no-auth", "--rc-addr", self.address, *flags], environment)
 

@@ -14,8 +14,7 @@ import unittest
 import uuid
 
 import pyarrow.fs
-from harness import wait_until
-from load import free_address
+from harness import free_address, wait_until
 from nodes import FOLDER, KEY, SECRET, Node, client, send
 
 HAPROXY = "defaults\n mode http\n timeout connect 5s\n timeout client 1m\n timeout server 1m\nlisten s3\n balance roundrobin\n"
@@ -45,7 +44,7 @@ def setUpModule():
     nodes = [Node()]
     nodes += [Node("--join", nodes[0].ask("POST", "/-/invitations")["invitation"]) for _ in range(2)]
     wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
-    address = "%s:%s" % free_address()
+    address = free_address()
     (FOLDER / "haproxy").write_text(f"{HAPROXY} bind {address}\n" + "".join(f" server {n} {node.authority}\n" for n, node in enumerate(nodes)))
     atexit.register(subprocess.Popen(["haproxy", "-n", "200", "-f", FOLDER / "haproxy"]).kill)
     URL = f"http://{address}"

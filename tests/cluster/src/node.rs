@@ -82,6 +82,8 @@ impl Node {
     pub fn start_as(data: &Path, mut start: Start) -> Self {
         if is_virtual() {
             start.machine.get_or_insert_with(|| Machine::new("node"));
+        } else if start.listen.is_empty() {
+            start.listen = format!("127.0.0.1:{}", crate::free_port());
         }
         let mut node = Self {
             server: start.server(data),

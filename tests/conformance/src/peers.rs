@@ -1,12 +1,11 @@
 //! Runs nginx and Apache httpd, as installed by their packages, to serve a folder of files for
 //! comparison.
 
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
-use gossip_cdn_cluster::eventually;
+use gossip_cdn_cluster::{eventually, free_port};
 use tempfile::TempDir;
 
 /// A server that runs.
@@ -93,38 +92,28 @@ impl Peer {
 
     fn start(name: &str, command: impl Fn(u16, &Path) -> Command) -> Self {
         let folder = TempDir::new().unwrap();
-        // The server cannot choose a free port itself, and another process may take this one in
-        // between.
-        for _ in 0..5 {
-            let port = TcpListener::bind("127.0.0.1:0")
-                .unwrap()
-                .local_addr()
-                .unwrap()
-                .port();
-            let mut process = command(port, folder.path())
-                .stdin(Stdio::null())
-                .stdout(Stdio::null())
-                .stderr(Stdio::null())
-                .spawn()
-                .unwrap();
-            let mut ended = false;
-            eventually(name, || {
-                ended = process.try_wait().unwrap().is_some();
-                ended || TcpStream::connect(("127.0.0.1", port)).is_ok()
-            });
-            std::thread::sleep(Duration::from_millis(20));
-            if !ended && process.try_wait().unwrap().is_none() {
-                return Self {
-                    process,
-                    url: format!("http://127.0.0.1:{port}"),
-                    _folder: folder,
-                };
-            }
-        }
-        panic!(
-            "{name} does not start: {}",
-            std::fs::read_to_string(folder.path().join("errors")).unwrap_or_default()
-        );
+        let port = free_port();
+        let process = command(port, folder.path())
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let errors = folder.path().join("errors");
+        let mut peer = Self {
+            process,
+            url: format!("http://127.0.0.1:{port}"),
+            _folder: folder,
+        };
+        eventually(name, || {
+            assert!(
+                peer.process.try_wait().unwrap().is_none(),
+                "{name} does not start: {}",
+                std::fs::read_to_string(&errors).unwrap_or_default()
+            );
+            TcpStream::connect(("127.0.0.1", port)).is_ok()
+        });
+        peer
     }
 }
 

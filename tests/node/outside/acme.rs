@@ -2,14 +2,14 @@
 //! and DNS server.
 
 use std::fs::{self, File};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use gossip_cdn_cluster::peers::{Peers, await_whole, new_secret};
 use gossip_cdn_cluster::{
-    Node, ROOT, Server, Start, eventually, node_command, root_key_variables, send,
+    Node, ROOT, Server, Start, eventually, free_port, node_command, root_key_variables, send,
 };
 use serde_json::json;
 use tempfile::TempDir;
@@ -38,9 +38,8 @@ impl Authority {
             ["own.pem", "own.key", "pebble.json", "root.pem"].map(|name| folder.path().join(name));
         certify(&certificate, &key);
         // Pebble does not tell which port it got for 0.
-        let [acme, management, names, checked] = [(); 4]
-            .map(|()| TcpListener::bind("127.0.0.1:0").unwrap())
-            .map(|free| free.local_addr().unwrap());
+        let [acme, management, names, checked] =
+            [(); 4].map(|()| SocketAddr::from(([127, 0, 0, 1], free_port())));
         let settings = json!({"pebble": {
             "listenAddress": acme, "managementListenAddress": management, "certificate": certificate, "privateKey": key,
             "tlsPort": checked.port(), "certificateValidityPeriod": seconds,

@@ -3,17 +3,12 @@
 
 use std::net::UdpSocket;
 
-use gossip_cdn_cluster::{Node, alive, eventually, node_command};
+use gossip_cdn_cluster::{Node, alive, eventually, free_port, node_command};
 use serde_json::json;
 
 /// The broadcast address of loopback with a free port.
 fn segment() -> String {
-    let port = UdpSocket::bind("127.0.0.1:0")
-        .unwrap()
-        .local_addr()
-        .unwrap()
-        .port();
-    format!("127.255.255.255:{port}")
+    format!("127.255.255.255:{}", free_port())
 }
 
 /// A node of that cluster that can meet others only by heartbeats.

@@ -19,8 +19,7 @@ from urllib.parse import quote, urlencode
 from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
-from harness import Connection, expect, wait_until
-from load import free_address
+from harness import Connection, expect, free_address, wait_until
 from nodes import FOLDER, KEY, SECRET, Node, send
 
 from .answers import Field, from_json, from_xml
@@ -177,7 +176,7 @@ class Server:
 class Minio(Server):
     def __init__(self):
         super().__init__()
-        self.authority = "%s:%s" % free_address()
+        self.authority = free_address()
         settings = {"ROOT_USER": KEY, "ROOT_PASSWORD": SECRET, "BROWSER": "off", "SCANNER_SPEED": "slowest", "API_SYNC_EVENTS": "on"}
         settings |= {"NOTIFY_WEBHOOK_ENABLE_ORACLE": "on", "NOTIFY_WEBHOOK_ENDPOINT_ORACLE": self.webhook}
         variables = {f"MINIO_{name}": value for name, value in settings.items()}

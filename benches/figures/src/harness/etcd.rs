@@ -4,12 +4,12 @@
 //! on every commit. A put is one call to `etcdserverpb.KV/Put`, encoded by hand as a five-byte gRPC
 //! prefix and a message with two fields.
 
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use gossip_cdn_cluster::free_port;
 use gossip_cdn_cluster::interruption::go_on;
 use h2::client::SendRequest;
 use http::Request;
@@ -42,22 +42,12 @@ impl Drop for Etcd {
     }
 }
 
-fn free_ports(count: usize) -> Result<Vec<u16>, Broken> {
-    let held = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<Result<Vec<_>, _>>()?;
-    Ok(held
-        .iter()
-        .map(|held| Ok(held.local_addr()?.port()))
-        .collect::<Result<_, std::io::Error>>()?)
-}
-
 impl Etcd {
     /// Starts `count` processes and waits until each of them accepts a put.
     pub(crate) fn of(count: usize) -> Result<Self, Broken> {
         let folder = TempDir::new()?;
-        let ports = free_ports(count)?;
-        let peers = free_ports(count)?;
+        let ports: Vec<u16> = (0..count).map(|_| free_port()).collect();
+        let peers: Vec<u16> = (0..count).map(|_| free_port()).collect();
         let cluster: Vec<String> = peers
             .iter()
             .enumerate()
