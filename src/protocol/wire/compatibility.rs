@@ -11,7 +11,7 @@ use crate::model::member::UPGRADE_ADVICE;
 /// The protocol version that this release sends.
 pub const VERSION: u32 = 16;
 /// The version of the first release. Earlier builds did not change their formats in two steps.
-const FIRST_RELEASED: u32 = 14;
+const FIRST_RELEASED: u32 = 16;
 
 /// Another node uses a protocol version that does not work with this node's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -43,7 +43,7 @@ mod tests {
 
     #[test]
     fn released_versions_accept_their_neighbours_and_nothing_else() {
-        assert_eq!([14, 15, 16].map(accepted_by), [14..=15, 14..=16, 15..=17]);
+        assert_eq!([16, 17, 18].map(accepted_by), [16..=17, 16..=18, 17..=19]);
         assert_eq!([VERSION, VERSION + 1].map(check_version), [Ok(()); 2]);
         for theirs in [0, VERSION - 2, VERSION + 2, u32::MAX] {
             assert_eq!(check_version(theirs), Err(Incompatible { theirs }));
