@@ -76,10 +76,13 @@ struct Run<'a> {
     signer: Signer,
     /// The hash of the name of the node's cluster.
     cluster: ContentHash,
+    /// Whether the network has a replicated log, in which the backup can be recorded.
     has_log: bool,
     /// Whether the node was behind its network when the run began.
     is_behind: bool,
+    /// The flag `--local`.
     is_local: bool,
+    /// The flag `--verify`.
     verifies: bool,
     retention: RetentionArgs,
 }
@@ -92,6 +95,7 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
 
     let client = arguments.connection.owner().await?;
     let status = status_after_catching_up(&client).await?;
+    // This identifies the node. At another S3 server, the signature is also a passphrase.
     let (attestation, signer) = sign(&client, ContentHash::of(STATE_PURPOSE)).await?;
     let run = Run {
         screen,
@@ -105,7 +109,8 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
         verifies: arguments.verify,
         retention: arguments.retention,
     };
-    run.own_generations().await?;
+    // Refuse the place of another network before anything is written to it.
+    run.read_own_generations().await?;
 
     match &place {
         Place::Folder(dir) => {
@@ -125,6 +130,7 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
 /// Fails unless there are valid public keys for a URL, and none for a folder.
 fn check_recipients(place: &Place, recipients: &[String]) -> Result<(), CommandError> {
     match place {
+        // Encrypting nothing validates the keys.
         Place::Bucket(_) => encryption::encrypt(recipients, b"").map(drop),
         Place::Folder(_) if recipients.is_empty() => Ok(()),
         Place::Folder(_) => Err(CommandError::Usage(
@@ -171,10 +177,11 @@ async fn sign(client: &Client, digest: ContentHash) -> Result<(Attestation, Sign
 }
 
 impl Run<'_> {
-    /// Does the work of a run, while the place is locked. A folder is locked by its `writer`.
+    /// Copies what is new, adds the generation, and prunes. The place is locked meanwhile: another
+    /// S3 server by `lock`, and a folder by its `writer`.
     async fn back_up(&self, mut writer: Writer<'_>, lock: Option<&RunLock<'_>>) -> Outcome {
         let mut reusable = self.reusable_objects(lock).await?;
-        let mut damaged = self.verify(&reusable).await?;
+        let mut damaged = self.find_damaged(&reusable).await?;
         reusable.retain(|hash| !damaged.contains(hash));
 
         let written = self.copy(&mut writer, reusable).await?;
@@ -187,7 +194,8 @@ impl Run<'_> {
         let pruned = prune(self.screen, self.place, &generation, lock).await;
         tally.go_on(self.screen, pruned)?;
         if self.verifies {
-            // In a folder, the node has sent intact pieces under the same names.
+            // In a folder, this run has replaced the damaged pieces that it needs, under the same
+            // names. That also repairs the earlier generations.
             damaged.retain(|hash| !written.objects.contains(hash));
             tally.go_on(self.screen, check_intact(self.place, &damaged).await)?;
         }
@@ -195,7 +203,7 @@ impl Run<'_> {
     }
 
     /// Reads the generations. Fails if one belongs to another network or owner.
-    async fn own_generations(&self) -> Result<Generations, CommandError> {
+    async fn read_own_generations(&self) -> Result<Generations, CommandError> {
         let generations = Generations::read(self.place).await?;
         for other in &generations.valid {
             if other.signer.membership != self.signer.membership
@@ -213,7 +221,8 @@ impl Run<'_> {
         Ok(generations)
     }
 
-    /// Returns the stored objects on which the new generation may rely.
+    /// Returns the stored objects on which the new generation may rely: all of them, or only those
+    /// of existing generations if another run is pruning.
     async fn reusable_objects(
         &self,
         lock: Option<&RunLock<'_>>,
@@ -234,8 +243,9 @@ impl Run<'_> {
         Ok(objects)
     }
 
-    /// With `--verify`, reads `objects`, and returns those that do not match their hashes.
-    async fn verify(
+    /// Reads `objects`, and returns those that do not match their hashes. Without `--verify`, reads
+    /// nothing and returns none.
+    async fn find_damaged(
         &self,
         objects: &BTreeSet<ContentHash>,
     ) -> Result<BTreeSet<ContentHash>, CommandError> {
@@ -259,7 +269,8 @@ impl Run<'_> {
         Ok(damaged)
     }
 
-    /// Copies the pieces that the `reusable` objects lack from the node to the place.
+    /// Copies the pieces that are not in the `reusable` objects from the node to the place. After
+    /// an interruption, saves the progress for the next run.
     async fn copy(
         &self,
         writer: &mut Writer<'_>,
@@ -270,7 +281,9 @@ impl Run<'_> {
         let write_frame = async |frame| writer.write_frame(frame).await;
         match receive_frames(self.screen, response, write_frame).await {
             Ok(mut manifest) => {
-                manifest.is_current &= !self.is_behind;
+                if self.is_behind {
+                    manifest.is_current = false;
+                }
                 writer.finish(manifest).await
             }
             Err(error) => {
@@ -298,7 +311,7 @@ impl Run<'_> {
         };
         let index = self.place.put_object(written.index.clone()).await?;
         let list = write_list(self.place, &written.objects).await?;
-        let generations = self.own_generations().await?;
+        let generations = self.read_own_generations().await?;
         let series = generations.summaries_of(&Series::of(&self.signer, self.is_local));
         let last_rule = series.last().map(|last| last.retention);
         let summary = Summary {
@@ -319,11 +332,13 @@ impl Run<'_> {
             ));
         }
 
-        if !written.objects.is_subset(&self.place.objects().await?) {
+        let stored_objects = self.place.objects().await?;
+        if !written.objects.is_subset(&stored_objects) {
             return Err(CommandError::Failed(
                 "a part of the backup was removed meanwhile; run the command again".to_owned(),
             ));
         }
+        // A run that has lost its lock must not add a generation: its objects may be being pruned.
         if let Some(lock) = lock {
             lock.renew().await?;
         }

@@ -38,6 +38,7 @@ pub(super) async fn download(
         .buffered(DOWNLOADS_AT_ONCE);
     for pack in packs {
         for _ in pack.objects_for(&wanted) {
+            // An object that is missing, damaged or cannot be decrypted is skipped.
             if let Some(encrypted) = downloads.try_next().await?.flatten()
                 && let Some(frames) = decrypt(identities, &encrypted)?
             {
@@ -63,6 +64,7 @@ fn write_frames(
     while let Some(frame) =
         Frame::decode(&mut buffer).map_err(|error| CommandError::Failed(error.to_string()))?
     {
+        // The hash of a piece follows its data, so an unwanted piece is written and then discarded.
         let is_unwanted = matches!(&frame, Frame::Piece(hash) if !wanted.contains(hash));
         folder.write_frame(if is_unwanted { Frame::Discard } else { frame })?;
     }

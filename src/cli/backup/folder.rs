@@ -262,6 +262,7 @@ impl BackupFolder {
         })
     }
 
+    /// Syncs all folders of the pieces, so that the names of new pieces survive a crash.
     fn sync_names(&self) -> io::Result<()> {
         let pieces_dir = self.dir.join(PIECES);
         for subfolder in entry_names(&pieces_dir)? {
@@ -280,7 +281,8 @@ impl BackupFolder {
     }
 }
 
-/// Keeps runs from changing the backup at `dir` until the result is dropped.
+/// Takes a shared lock on the backup at `dir`, so that no run changes it until the result is
+/// dropped. Fails if a run is writing to it.
 pub(super) fn lock_for_reading(dir: &Path) -> Result<Locked, CommandError> {
     let file = File::open(dir.join(LOCK)).map_err(|error| {
         if error.kind() == io::ErrorKind::NotFound {

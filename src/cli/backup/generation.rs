@@ -70,8 +70,9 @@ pub(super) struct Generation {
     pub(super) signer: Signer,
 }
 
-/// The generations that may displace each other: those with the same fingerprint, and with
-/// `--local` also of the same node. So a forged or partial generation displaces no other.
+/// A group of generations to which a retention rule is applied. They have the same fingerprint, and
+/// with `--local` also the same node. So a forged or partial generation cannot make a genuine or
+/// full one expire.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Series {
     fingerprint: String,
@@ -128,8 +129,9 @@ impl Summary {
 }
 
 impl Generation {
-    /// Verifies a generation's file. A copy under another name is invalid, so that it cannot
-    /// displace other generations.
+    /// Parses the file of a generation at `path`. Returns `None` if it is malformed, has an invalid
+    /// signature, or has the wrong name. The name is checked so that copies of one file cannot make
+    /// other generations expire.
     fn parse(path: &str, bytes: &[u8]) -> Option<Self> {
         let GenerationFile {
             summary,
@@ -157,6 +159,7 @@ impl Generation {
         let Some(list) = place.object(self.summary.list).await? else {
             return Ok(None);
         };
+        // The list is a sequence of 32-byte hashes.
         let (hashes, _) = list.as_chunks();
         let mut objects = vec![self.summary.index, self.summary.list];
         objects.extend(hashes.iter().copied().map(ContentHash));
@@ -196,8 +199,13 @@ impl Generations {
 
     /// Returns the generations of `series`, the latest last.
     pub(super) fn summaries_of(&self, series: &Series) -> Vec<Summary> {
-        let own = self.valid.iter().filter(|one| one.series() == *series);
-        own.map(|one| one.summary.clone()).collect()
+        let mut summaries = Vec::new();
+        for generation in &self.valid {
+            if generation.series() == *series {
+                summaries.push(generation.summary.clone());
+            }
+        }
+        summaries
     }
 
     /// Returns the number of a new generation. Fails if a forged one has taken the last number.

@@ -49,12 +49,15 @@ enum Destination<'a> {
     Folder(&'a Path, String),
 }
 
+/// Runs `backup get`.
 pub(super) async fn run(screen: &Screen, arguments: ExtractArgs) -> Outcome {
     let source = Source::open(screen, &arguments.backup, &arguments.source).await?;
     let mut files = source.files(screen, &arguments.path).await?;
-    // Some S3 clients mark a folder with an empty object.
-    files.retain(|file| !is_folder(&file.path) || file.size > 0);
-    // A file and a folder can have the same path. The folder then needs its slash.
+    // Skip the empty objects with which some S3 clients mark folders.
+    let is_folder_marker = |file: &CatalogEntry| is_folder(&file.path) && file.size == 0;
+    files.retain(|file| !is_folder_marker(file));
+    // If a file and a folder have the same path, a path without a final slash means only the file.
+    // The files are sorted, so it comes first.
     let is_file = !is_folder(&arguments.path)
         && files
             .first()
@@ -64,6 +67,7 @@ pub(super) async fn run(screen: &Screen, arguments: ExtractArgs) -> Outcome {
     }
     let destination = Destination::new(&arguments, is_file);
 
+    // Fetch only the pieces of the files that will be written.
     let mut wanted = BTreeSet::new();
     for file in &files {
         if destination.path_of(file).is_ok_and(|path| !path.exists()) {
@@ -96,6 +100,7 @@ pub(super) async fn run(screen: &Screen, arguments: ExtractArgs) -> Outcome {
 }
 
 impl<'a> Destination<'a> {
+    /// Interprets `--output`. `is_file` says whether the path in the backup names a single file.
     fn new(arguments: &'a ExtractArgs, is_file: bool) -> Self {
         let ExtractArgs { path, output, .. } = arguments;
         if !is_file {
@@ -108,6 +113,7 @@ impl<'a> Destination<'a> {
         }
     }
 
+    /// Returns the local folder that is written to.
     fn folder(&self) -> &Path {
         match self {
             Self::File(path) => path.parent().unwrap_or(path),
@@ -115,6 +121,7 @@ impl<'a> Destination<'a> {
         }
     }
 
+    /// Returns the local path for `file`. Fails if that would be outside the output folder.
     fn path_of(&self, file: &CatalogEntry) -> Result<PathBuf, CommandError> {
         match self {
             Self::File(path) => Ok(path.to_path_buf()),
@@ -125,7 +132,8 @@ impl<'a> Destination<'a> {
     }
 }
 
-/// Writes one file from the folder `pieces`, unless it is there already, and returns its path.
+/// Writes one file from the folder `pieces` to its destination, unless it is there already, and
+/// returns its path. The file is assembled and verified at the path `draft`, and then renamed.
 fn extract(
     file: &CatalogEntry,
     pieces: &Path,
@@ -139,7 +147,7 @@ fn extract(
             "the node that made this backup could not decrypt it ({error})"
         ))
     })?;
-    if path.is_file() && holds(&path, &plain_blocks).map_err(write_error)? {
+    if path.is_file() && has_content(&path, &plain_blocks).map_err(write_error)? {
         return Ok(path);
     }
     check_absent(&path)?;
@@ -149,6 +157,7 @@ fn extract(
         CommandError::Failed(why.to_owned())
     };
     if let Err(error) = assemble(file, pieces, draft) {
+        // The error may come from a damaged piece or from the output, so check the pieces.
         let mut segments = file.segments();
         let is_intact = segments.all(|segment| verify_piece(pieces, segment.block.hash).is_some());
         return Err(if is_intact {
@@ -157,7 +166,7 @@ fn extract(
             damaged()
         });
     }
-    if !holds(draft, &plain_blocks).map_err(write_error)? {
+    if !has_content(draft, &plain_blocks).map_err(write_error)? {
         return Err(damaged());
     }
 
@@ -168,6 +177,7 @@ fn extract(
     Ok(path)
 }
 
+/// Fails if anything is at `path`, even a dangling symbolic link.
 fn check_absent(path: &Path) -> Result<(), CommandError> {
     if path.exists() || path.is_symlink() {
         return Err(CommandError::Conflict(format!(
@@ -194,7 +204,7 @@ fn assemble(file: &CatalogEntry, pieces: &Path, draft: &Path) -> io::Result<()> 
 }
 
 /// Returns whether the local file at `path` consists of exactly these `blocks`.
-fn holds(path: &Path, blocks: &[Block]) -> io::Result<bool> {
+fn has_content(path: &Path, blocks: &[Block]) -> io::Result<bool> {
     let local = File::open(path)?;
     if local.metadata()?.len() != blocks.iter().map(|block| block.size).sum::<u64>() {
         return Ok(false);

@@ -37,6 +37,7 @@ pub(super) struct RunLock<'a> {
 }
 
 impl<'a> RunLock<'a> {
+    /// Writes the lock of a new run. It does not wait for other runs.
     pub(super) async fn take(repository: &'a Repository) -> Result<Self, CommandError> {
         let lock = Self {
             repository,
@@ -82,31 +83,36 @@ impl<'a> RunLock<'a> {
         Ok(self.repository.put(&self.path(RUN), CONTENT).await?)
     }
 
-    /// Returns whether another run may be removing objects. Call it before [`Self::begin_pruning`].
+    /// Returns whether another run may be removing objects. Call it before [`Self::begin_pruning`],
+    /// after which it would find this run's own lock.
     pub(super) async fn is_another_run_pruning(&self) -> Result<bool, CommandError> {
         let locks = self.repository.list(LOCKS).await?;
         Ok(locks.keys().any(|name| name.ends_with(PRUNE)))
     }
 
-    /// Announces that this run wants to remove objects, and returns whether it may: only if all
-    /// other locks are stale. Removes those then.
+    /// Announces that this run wants to remove objects, and returns whether it may. It may if the
+    /// locks of all other runs are stale, and then removes these locks.
     pub(super) async fn begin_pruning(&self) -> Result<bool, CommandError> {
         self.is_pruning.set(true);
         self.repository.put(&self.path(PRUNE), CONTENT).await?;
-        let mut locks = self.repository.list(LOCKS).await?;
+        let locks = self.repository.list(LOCKS).await?;
+        // The date of the lock that was just written is the present time on the server's clock.
         let Some(&now) = locks.get(&format!("{}{PRUNE}", self.id)) else {
             // A listing that lacks this run's lock may lack others too.
             return Ok(false);
         };
-        locks.retain(|name, _| name.ends_with(RUN) || name.ends_with(PRUNE));
-        locks.retain(|name, _| !name.starts_with(&self.id));
-        if locks
-            .values()
-            .any(|renewed| now.duration_since(*renewed) < STALE)
-        {
-            return Ok(false);
+        let mut stale_locks = Vec::new();
+        for (name, renewed) in locks {
+            let is_lock = name.ends_with(RUN) || name.ends_with(PRUNE);
+            if !is_lock || name.starts_with(&self.id) {
+                continue;
+            }
+            if now.duration_since(renewed) < STALE {
+                return Ok(false);
+            }
+            stale_locks.push(name);
         }
-        for name in locks.keys() {
+        for name in stale_locks {
             self.repository.delete(&format!("{LOCKS}{name}")).await?;
         }
         Ok(true)

@@ -28,7 +28,8 @@ pub(super) struct Pack {
 }
 
 impl Pack {
-    /// Returns the objects that hold this pack's share of the `wanted` pieces.
+    /// Returns the objects to download for the `wanted` pieces: none if the pack has no such piece,
+    /// all if its last piece is wanted, and otherwise only the first, which holds all other pieces.
     pub(super) fn objects_for(&self, wanted: &BTreeSet<ContentHash>) -> &[ContentHash] {
         if !self.pieces.keys().any(|hash| wanted.contains(hash)) {
             &[]

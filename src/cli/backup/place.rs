@@ -58,7 +58,7 @@ impl Place {
             Self::Folder(dir) => {
                 let path = dir.join(subfolder);
                 let names = if_present(folder::entry_names(&path), "read", &path)?;
-                Ok(names.into_iter().flatten().collect())
+                Ok(names.unwrap_or_default().into_iter().collect())
             }
             Self::Bucket(repository) => Ok(repository.list(subfolder).await?.into_keys().collect()),
         }
@@ -157,7 +157,8 @@ impl fmt::Display for Place {
     }
 }
 
-/// Converts the result of an access to `path`. A missing file gives `None`.
+/// Converts the result of an access to `path`: a missing file gives `None`, and any other error a
+/// message with `verb`.
 fn if_present<T>(
     result: io::Result<T>,
     verb: &str,

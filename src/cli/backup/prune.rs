@@ -16,9 +16,12 @@ use super::place::Place;
 use crate::error::CommandError;
 use crate::screen::Screen;
 
+/// The end of an error about a generation that cannot be read.
 const BLOCKED: &str = "the new generation is stored, but no space is freed until you delete that";
 
-/// Applies the rule of the `new` generation to its series, and frees the space.
+/// Removes the generations in the series of `new` that its retention rule does not keep. Then
+/// removes the objects that no generation refers to. `lock` is `None` for a folder, which only one
+/// run can open.
 pub(super) async fn prune(
     screen: &Screen,
     place: &Place,
@@ -46,13 +49,20 @@ pub(super) async fn prune(
         .valid
         .retain(|generation| !expired.contains(&generation.summary));
 
-    let mut unnamed = place.objects().await?;
-    // A run that has ended since the generations were read has no lock, but has added a generation.
-    if let Some(lock) = lock
-        && (!lock.begin_pruning().await? || !are_all(place, &generations).await?)
-    {
-        screen.note("another run has used this place just now, so a later run will free the space");
-        return Ok(());
+    // The objects are listed before the check for other runs, so that the list has nothing from a
+    // run that begins after that check.
+    let mut unreferenced = place.objects().await?;
+    if let Some(lock) = lock {
+        // A run that has ended since the generations were read has no lock any more, but has added
+        // a generation.
+        let is_only_run =
+            lock.begin_pruning().await? && has_same_generations(place, &generations).await?;
+        if !is_only_run {
+            screen.note(
+                "another run has used this place just now, so a later run will free the space",
+            );
+            return Ok(());
+        }
     }
     for generation in &generations.valid {
         let Some(objects) = generation.objects(place).await? else {
@@ -62,17 +72,20 @@ pub(super) async fn prune(
             )));
         };
         for hash in objects {
-            unnamed.remove(&hash);
+            unreferenced.remove(&hash);
         }
     }
-    for hash in unnamed {
+    for hash in unreferenced {
         place.remove(&place.object_path(hash)).await?;
     }
     Ok(())
 }
 
-/// Returns whether the place has exactly these generations.
-async fn are_all(place: &Place, generations: &Generations) -> Result<bool, CommandError> {
+/// Returns whether the generations in `place` are still exactly the valid ones in `generations`.
+async fn has_same_generations(
+    place: &Place,
+    generations: &Generations,
+) -> Result<bool, CommandError> {
     let known = generations
         .valid
         .iter()
@@ -91,7 +104,8 @@ pub(super) async fn check_intact(
     let mut spoiled = Vec::new();
     for generation in generations.valid {
         let objects = generation.objects(place).await?;
-        if !objects.is_some_and(|objects| objects.into_iter().all(is_intact)) {
+        let is_whole = objects.is_some_and(|objects| objects.into_iter().all(is_intact));
+        if !is_whole {
             spoiled.push(generation.summary.path());
         }
     }

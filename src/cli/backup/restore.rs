@@ -79,13 +79,15 @@ impl RestoreSource {
         &self.source.index.manifest
     }
 
-    /// Prints each file whose content the generation lacks, and returns whether there is any.
+    /// Prints each file whose content the generation lacks, and returns whether there is any. Also
+    /// returns true if the catalog is damaged.
     ///
-    /// `is_local` is the flag `--local`. `is_damaged` says whether the restore has found damage.
-    /// Only then are the pieces read again.
+    /// `is_local` is the flag `--local` of the restore. `is_damaged` says whether the restore has
+    /// found damage. If so, each piece is verified; otherwise it only has to exist.
     pub fn report_missing_files(&self, is_local: bool, is_damaged: bool) -> bool {
-        let may_lack_files = is_local || self.manifest().skipped > 0;
-        if may_lack_files && !is_damaged {
+        // With `--local`, at the backup or at the restore, missing contents are not an error.
+        let is_partial_on_purpose = is_local || self.manifest().skipped > 0;
+        if is_partial_on_purpose && !is_damaged {
             return false;
         }
         let has_piece = |hash| {
@@ -118,7 +120,8 @@ impl RestoreSource {
         if matches!(self.source.backup.place, Place::Folder(_)) {
             return;
         }
-        if !is_restored || fs::remove_dir_all(&self.folder).is_err() {
+        let is_removed = is_restored && fs::remove_dir_all(&self.folder).is_ok();
+        if !is_removed {
             let folder = self.folder.display();
             self.screen
                 .note(&format!("the decrypted backup is still in {folder}"));
@@ -136,6 +139,7 @@ fn mark_as_download(dir: &Path) -> Result<(), CommandError> {
             dir.display()
         )));
     }
+    // This creates the folder so that only its owner can read it.
     let _folder = BackupFolder::open(dir)?;
     fs::write(&marker, "").map_err(|error| CommandError::of_file("write", &marker, &error))
 }

@@ -50,19 +50,21 @@ pub(super) struct RetentionArgs {
 }
 
 impl RetentionArgs {
-    /// Returns the rule of a run that follows one with the rule `last`.
+    /// Returns the rule for this run. Each number comes from its flag, or else is the default or
+    /// the number in the rule of the `last` run, whichever is larger.
     pub(super) fn rule_after(self, last: Retention) -> Retention {
         let usual = Retention::default();
         Retention {
-            keep_last: choose(self.keep_last, usual.keep_last, last.keep_last),
-            keep_daily: choose(self.keep_daily, usual.keep_daily, last.keep_daily),
-            keep_weekly: choose(self.keep_weekly, usual.keep_weekly, last.keep_weekly),
-            keep_monthly: choose(self.keep_monthly, usual.keep_monthly, last.keep_monthly),
+            keep_last: flag_or_larger(self.keep_last, usual.keep_last, last.keep_last),
+            keep_daily: flag_or_larger(self.keep_daily, usual.keep_daily, last.keep_daily),
+            keep_weekly: flag_or_larger(self.keep_weekly, usual.keep_weekly, last.keep_weekly),
+            keep_monthly: flag_or_larger(self.keep_monthly, usual.keep_monthly, last.keep_monthly),
         }
     }
 }
 
-fn choose<T: Ord>(given: Option<T>, usual: T, last: T) -> T {
+/// Returns the `given` number, or else the larger one of `usual` and `last`.
+fn flag_or_larger<T: Ord>(given: Option<T>, usual: T, last: T) -> T {
     given.unwrap_or(usual.max(last))
 }
 
@@ -82,18 +84,21 @@ impl Retention {
         *self == Self::default()
     }
 
-    /// Returns those of `runs` that are not kept. `runs` are in their order, the latest last.
+    /// Returns those of `runs` that the rule does not keep. `runs` must be sorted, the latest last.
+    ///
+    /// A run stays if the rule keeps it among all runs, or among the complete ones alone.
     pub(super) fn expired(self, runs: &[Summary]) -> Vec<Summary> {
-        let mut candidates: Vec<&Summary> = runs.iter().rev().collect();
-        let mut kept = self.kept(&candidates);
-        candidates.retain(|run| run.is_complete);
-        kept.extend(self.kept(&candidates));
+        let all: Vec<&Summary> = runs.iter().rev().collect();
+        let complete: Vec<&Summary> = runs.iter().rev().filter(|run| run.is_complete).collect();
+        let mut kept = self.kept(&all);
+        kept.extend(self.kept(&complete));
         runs.iter()
             .filter(|run| !kept.contains(run))
             .cloned()
             .collect()
     }
 
+    /// Returns the runs that any part of the rule keeps. A run may be listed several times.
     fn kept<'a>(self, latest_first: &[&'a Summary]) -> Vec<&'a Summary> {
         let mut kept = latest_first.to_vec();
         kept.truncate(self.keep_last.get());

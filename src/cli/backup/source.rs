@@ -66,6 +66,7 @@ pub(super) struct Source {
     identities: String,
 }
 
+/// Parses the value of `--at`.
 fn parse_choice(text: &str) -> Result<Choice, &'static str> {
     if let Ok(number) = text.parse() {
         return Ok(Choice::Number(number));
@@ -100,8 +101,11 @@ impl Backup {
         })
     }
 
-    /// Returns the generation that `--at` means. Only its number chooses one beside an invalid
-    /// file, or the generation of a single node beside those of others.
+    /// Returns the generation that `--at` means, or else the latest one.
+    ///
+    /// Unless `--at` is a number, fails in two cases in which the user might get another generation
+    /// than expected: if the place has an invalid generation, or if the chosen one has only one
+    /// node's contents while others have another scope.
     fn choose(&self, choice: Option<Choice>) -> Result<&Generation, CommandError> {
         let advice = "give --at the number of a generation in `gossip-cdn backup ls`";
         let is_numbered = matches!(choice, Some(Choice::Number(_)));
@@ -177,8 +181,9 @@ impl Source {
         })
     }
 
-    /// Returns a folder that has those of the `wanted` pieces that the backup has. That is the
-    /// backup's own folder, or else `download_dir`.
+    /// Makes the `wanted` pieces available in a local folder, and returns that folder. A backup in
+    /// a folder is used as it is. From another S3 server, the pieces are downloaded into
+    /// `download_dir`. Pieces that the backup lacks cause no error here.
     pub(super) async fn fetch(
         &self,
         screen: &Screen,
@@ -251,7 +256,8 @@ impl Source {
     }
 }
 
-/// Returns how the paths of the files in the folder `path` begin.
+/// Returns the prefix of all paths in the folder `path`: `path` with a final slash, or an empty
+/// text for the root.
 pub(super) fn folder_prefix(path: &str) -> String {
     match path.strip_suffix('/').unwrap_or(path) {
         "" => String::new(),
