@@ -232,9 +232,7 @@ async fn abandon_all(
     }
 
     for (name, state) in states {
-        TargetBucket::new(client, &name, false)
-            .end_import(state)
-            .await?;
+        TargetBucket::new(client, &name).end_import(state).await?;
         screen.note(&format!("the import into {} has ended", printable(&name)));
     }
     Ok(Tally::default())
@@ -347,7 +345,7 @@ impl Import<'_> {
             if findings.is_unfinished.get() {
                 unfinished.push(name);
             } else if let Some(state) = states.remove(&name) {
-                let target = TargetBucket::new(&self.client, &name, false);
+                let target = TargetBucket::new(&self.client, &name);
                 target.end_import(state).await?;
             }
         }
@@ -432,9 +430,15 @@ impl Import<'_> {
         if source.is_minio {
             self.warn_once("warning", HIDDEN_KEYS);
         }
-        let target = TargetBucket::new(&self.client, name, mode == Mode::DryRun);
+        let target = if mode == Mode::DryRun {
+            TargetBucket::for_dry_run(&self.client, name)
+        } else {
+            TargetBucket::new(&self.client, name)
+        };
         if mode != Mode::Compare {
-            let merged = Box::pin(self.merge_settings(&source, &target, false)).await?;
+            let are_copies_current = false;
+            let merged =
+                Box::pin(self.merge_settings(&source, &target, are_copies_current)).await?;
             if merged.awaits_comparison && mode != Mode::Follow {
                 // A setting could publish outdated copies. The merge after the comparison reports
                 // what still cannot be kept.
@@ -517,7 +521,8 @@ impl Import<'_> {
             return Ok(());
         }
 
-        let target = TargetBucket::new(&self.client, name, true);
+        // This check must change nothing.
+        let target = TargetBucket::for_dry_run(&self.client, name);
         match Box::pin(settings::find_conflicts(&target, *existing, state)).await? {
             None => Ok(()),
             Some(why) => Err(CommandError::Usage(printable(&format!(

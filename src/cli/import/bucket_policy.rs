@@ -23,8 +23,9 @@ pub(super) struct CopiedPolicy {
 }
 
 impl CopiedPolicy {
-    /// Copies the policy `text` of `source`. Unless the user `allows_public_writes`, the copy lets
-    /// everybody only read. The error says why a node cannot enforce the policy.
+    /// Returns the copy of the policy `text` of `source`. Unless `allows_public_writes` is set, the
+    /// copy drops the right of everybody to upload and delete. The error says why a node cannot
+    /// enforce the policy.
     pub(super) fn of(
         source: &SourceBucket<'_>,
         text: &str,
@@ -47,15 +48,16 @@ impl CopiedPolicy {
             let reads = policy.without_public_writes();
             copied.document = reads.as_ref().map_or("", Policy::text).to_owned();
             let kept = actions_for_everybody(&copied.document);
-            let dropped =
-                Vec::from_iter(public_actions.extract_if(.., |name| !kept.contains(name)));
+            let dropped = Vec::from_iter(public_actions.difference(&kept).cloned());
+            public_actions.retain(|name| kept.contains(name));
             copied.losses.push(format!(
                 "that everybody may upload or delete ({}); to accept that, add --public-writes",
                 dropped.join(", ")
             ));
         }
 
-        // Another node has the same limits as this one.
+        // A node allows some actions to no client without a key, whatever the policy says. That is
+        // no loss if the source is a node too.
         public_actions.retain(|name| needs_key(name));
         if !public_actions.is_empty() && !source.is_node {
             copied.losses.push(format!(
@@ -84,8 +86,10 @@ impl CopiedPolicy {
             return Ok(());
         }
 
-        // A Deny would lock out the applications, and must not cover fewer clients than an Allow.
-        // Without one, the condition would only make the policy hard to recognize.
+        // At a node, a Deny also applies to keys, and would lock out the applications. So it is
+        // limited to requests without a key. Each Allow is then limited too, or keys would get what
+        // the Deny excludes. A policy without a Deny needs no such condition, and stays easy to
+        // recognize.
         let has_deny = statements.iter().any(|it| it["Effect"] == "Deny");
         for statement in &mut statements {
             add_what_minio_implies(statement);
@@ -119,12 +123,11 @@ fn limit_to_strangers(statement: &mut Value) -> Result<(), String> {
         .as_object()
         .cloned()
         .unwrap_or_default();
-    if nulls
-        .insert("aws:username".to_owned(), json!("true"))
-        .is_some()
-    {
+    if nulls.contains_key("aws:username") {
         return Err("it has a Deny, and tests whether there is an aws:username".to_owned());
     }
+    // Only a request without a key has no user name.
+    nulls.insert("aws:username".to_owned(), json!("true"));
     conditions.insert("Null".to_owned(), nulls.into());
     statement["Condition"] = conditions.into();
     Ok(())
@@ -145,11 +148,11 @@ fn actions_for_everybody(policy: &str) -> BTreeSet<String> {
     actions
 }
 
-/// Returns whether the action or the pattern `name` may cover something that a node allows no
-/// client without a key.
+/// Returns whether a node refuses the action `name` to every client without a key. Also returns
+/// true for a pattern such as `s3:*`, which may cover such an action.
 fn needs_key(name: &str) -> bool {
     match name.parse() {
-        // Such a client can abort the uploads that it has begun.
+        // A client without a key can abort the uploads that it has begun.
         Ok(Action::AbortMultipartUpload) => false,
         Ok(action) => !Action::is_for_strangers(action),
         Err(_) => true,

@@ -293,7 +293,8 @@ impl Pass<'_> {
             let is_latest = !has_new_latest && versions.at_target.last() == Some(copy);
             if !may_remove || (is_latest && has_leftovers) {
                 has_leftovers = true;
-                // No comparison follows a dry run.
+                // A real run reports leftovers in its final comparison. A dry run has none, so it
+                // reports them here.
                 if self.mode == Mode::DryRun && !is_placeholder(copy) {
                     self.report_differences(versions, &[*step]);
                 }
@@ -412,8 +413,9 @@ impl Pass<'_> {
             });
         }
 
-        // The target takes no version twice, so it refuses the retry of a write whose response was
-        // lost. Taking that version for missing would put the earlier ones above it.
+        // If the response to a write was lost, its retry gets 412, because the target has that
+        // version id already. Count the step as done. If the version counted as missing, the
+        // earlier ones would be copied on top of it.
         if error.has_any_status(&[412]) && self.has_arrived(step).await? {
             self.count(step);
             return Ok(Progress::Done);
@@ -516,7 +518,7 @@ impl Pass<'_> {
     async fn has_arrived(&self, step: Step<'_>) -> Result<bool, S3Error> {
         match step {
             Step::Add(original) | Step::Reorder { original, .. } => {
-                // Any version can have the id `null`.
+                // The id `null` proves nothing, because another version may have it.
                 let has_own_id = original.identity.id != ObjectVersionId::Null;
                 Ok(has_own_id && self.copier.target.has_version(original).await?)
             }

@@ -15,8 +15,8 @@ const IMPLIED: [(&str, &str); 5] = [
     ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
 ];
 
-/// Returns the policy that gives the verdicts which `policy` gives at MinIO. The error is the end
-/// of a sentence about it.
+/// Converts a policy of MinIO into one that gives the same verdicts at a node. The error completes
+/// a sentence that begins with "the policy".
 pub(super) fn adapt(policy: &Value) -> Result<Policy, String> {
     let mut policy = policy.clone();
     let document = policy.as_object_mut().ok_or("is missing")?;
@@ -41,12 +41,13 @@ pub(super) fn add_what_minio_implies(statement: &mut Value) {
     }
 }
 
-/// Returns `policy` with `name` in place of `${aws:username}`. For a service account, MinIO gives
-/// that variable the name of its user.
+/// Returns `policy` with `name` in place of `${aws:username}`. A service account needs this,
+/// because MinIO gives that variable the name of its user, and not its own id.
 pub(super) fn for_user(policy: &Policy, name: &str) -> Result<Policy, String> {
     let mut literal = String::new();
     for character in name.chars() {
         match character {
+            // A policy writes these characters as `${*}`, `${?}` and `${$}`.
             '*' | '?' | '$' => literal.push_str(&format!("${{{character}}}")),
             '"' | '\\' | '/' => return Err(format!("cannot have the name {name:?}")),
             _ => literal.push(character),
@@ -55,7 +56,8 @@ pub(super) fn for_user(policy: &Policy, name: &str) -> Result<Policy, String> {
     Policy::of_key(&policy.text().replace("${aws:username}", &literal))
 }
 
-/// Adds to a list of texts what each of them implies.
+/// Adds to a JSON `list` of texts, or to a single text, what `implied` returns for each of them.
+/// The result is a sorted list.
 fn add_implied(list: Option<&mut Value>, implied: fn(&str) -> Option<String>) {
     let Some(list) = list else { return };
     let mut texts = each(list).to_vec();
@@ -66,17 +68,19 @@ fn add_implied(list: Option<&mut Value>, implied: fn(&str) -> Option<String>) {
             texts.push(more);
         }
     }
-    // MinIO exports its lists in any order.
+    // MinIO exports its lists in any order, but a repeated import must produce the same text.
     texts.sort_by_key(Value::to_string);
     *list = texts.into();
 }
 
+/// Returns the further action that MinIO allows or denies with `action`, if there is one.
 fn implied_action(action: &str) -> Option<String> {
-    let pair = IMPLIED.iter().find(|pair| pair.0 == action);
-    pair.map(|pair| pair.1.to_owned())
+    let &(_, implied) = IMPLIED.iter().find(|(written, _)| *written == action)?;
+    Some(implied.to_owned())
 }
 
-/// Unlike Amazon S3, MinIO lets `BUCKET/*` match the bucket itself.
+/// Returns the ARN of the bucket if `arn` is `BUCKET/*`. Unlike Amazon S3, MinIO lets that pattern
+/// match the bucket itself.
 fn implied_resource(arn: &str) -> Option<String> {
     let bucket = arn.strip_suffix("/*")?;
     (!bucket.contains('/')).then(|| bucket.to_owned())

@@ -309,8 +309,9 @@ impl Merge<'_> {
         if self.target.is_dry_run {
             return Ok(());
         }
-        // No error here is a refusal of the setting. The import must not end without this record,
-        // because the next one would take the setting for a client's.
+        // The error loses its status, so that the caller does not mistake it for a refusal of the
+        // setting, and go on. Without this record, the next import would believe that a client has
+        // written the setting.
         let result = self.target.setting(name).await;
         let target_document = result.map_err(|error| S3Error::other(error.text))?;
         set_hash(&mut self.state.settings, name, &target_document);
@@ -472,8 +473,12 @@ fn describe_extension(element: Node<'_, '_>) -> Option<String> {
     let arn = targets.find_map(|target| text_of(element, target))?;
     let has_events = children(element, "Event").any(is_supported_event);
     let is_kept = name == "QueueConfiguration" && is_webhook_name(&webhook_of(arn)) && has_events;
-    (!is_kept)
-        .then(|| format!("its events for {arn}; a node sends only writes, and only to webhooks"))
+    if is_kept {
+        return None;
+    }
+    Some(format!(
+        "its events for {arn}; a node sends only writes, and only to webhooks"
+    ))
 }
 
 /// Returns whether a node has the event that `element` names in a rule.
@@ -484,6 +489,7 @@ fn is_supported_event(element: Node<'_, '_>) -> bool {
 
 /// Returns the name of the webhook in `arn`, or all of `arn` if it names none.
 fn webhook_of(arn: &str) -> String {
+    // Only a rule can parse an ARN, so build one that has nothing else.
     let rule = EventRule {
         webhook: arn.to_owned(),
         ..EventRule::default()

@@ -31,12 +31,20 @@ pub(super) struct TargetBucket<'a> {
 }
 
 impl<'a> TargetBucket<'a> {
-    pub(super) fn new(client: &'a Client, name: &'a str, is_dry_run: bool) -> Self {
+    pub(super) fn new(client: &'a Client, name: &'a str) -> Self {
         Self {
             client,
             name,
-            is_dry_run,
+            is_dry_run: false,
             assumed_settings: RefCell::new("null".to_owned()),
+        }
+    }
+
+    /// Creates a target whose methods change nothing.
+    pub(super) fn for_dry_run(client: &'a Client, name: &'a str) -> Self {
+        Self {
+            is_dry_run: true,
+            ..Self::new(client, name)
         }
     }
 
@@ -124,6 +132,7 @@ impl<'a> TargetBucket<'a> {
             let response = self
                 .success(0, request().send_body(body.to_owned()))
                 .await?;
+            // The node keeps no state for a dry run, so the next request sends these settings back.
             if let Some(settings) = header(&response, DRY_RUN_HEADER) {
                 self.assumed_settings.replace(settings.to_owned());
             }
@@ -133,7 +142,8 @@ impl<'a> TargetBucket<'a> {
         Ok(String::from_utf8_lossy(&response_body).into_owned())
     }
 
-    /// Sends a change that the node cannot check without making it, unless this is a dry run.
+    /// Sends a request as [`Self::call`] does, but sends nothing in a dry run. Use it for the
+    /// changes that the node cannot check without making them.
     pub(super) async fn perform(
         &self,
         request: impl Fn() -> ClientRequest,

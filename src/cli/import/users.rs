@@ -205,6 +205,8 @@ impl Export {
         if !is_root {
             for (name, policy) in self.rights_of_user(user)?.policies {
                 let own = for_user(&policy, user).map_err(|why| format!("a policy {why}"))?;
+                // A policy in which the user's name was filled in is stored under a name of its
+                // own.
                 let name = if own == policy {
                     name
                 } else {
@@ -227,20 +229,25 @@ impl Export {
 }
 
 impl Rights {
-    /// Returns the policies that the key names, with their names.
-    fn named(&self) -> impl Iterator<Item = (&String, &Policy)> {
+    /// Returns all policies that must be stored for the key, each with its name.
+    fn policies_and_limit(&self) -> impl Iterator<Item = (&String, &Policy)> {
         let limit = self.limit.iter().map(|(name, policy)| (name, policy));
         self.policies.iter().chain(limit)
     }
 
     /// Returns the permissions of the key, or the reason why no key can have them.
     fn permissions(&self) -> Result<Vec<String>, String> {
-        let mut permissions = Vec::from_iter(self.is_of_root.then(|| "admin:*".to_owned()));
+        let mut permissions = Vec::new();
+        if self.is_of_root {
+            permissions.push("admin:*".to_owned());
+        }
         permissions.extend(self.policies.keys().map(|name| format!("policy:{name}")));
         if permissions.is_empty() {
             return Err("it has no policy".to_owned());
         }
-        permissions.extend(self.limit.iter().map(|(name, _)| format!("limit:{name}")));
+        if let Some((name, _)) = &self.limit {
+            permissions.push(format!("limit:{name}"));
+        }
         KeyScope::parse(&permissions).map_err(|error| error.to_string())?;
         Ok(permissions)
     }
@@ -251,23 +258,25 @@ impl Rights {
         policies.any(|policy| policy.text().contains("\"admin:"))
     }
 
-    /// Returns whether the key `id` may get some right in `bucket`.
-    fn apply_to(&self, id: &str, bucket: &str) -> bool {
+    /// Returns whether these rights may allow the key `id` anything in `bucket`.
+    fn may_reach_bucket(&self, id: &str, bucket: &str) -> bool {
         let key = Requester {
             name: Some(id.to_owned()),
             ..Requester::default()
         };
-        let mentions = |policy: &Policy| {
-            policy
-                .places(&key)
-                .iter()
-                .any(|(beginning, is_open)| match beginning.split_once('/') {
-                    Some((name, _)) => name == bucket,
-                    None => beginning == bucket || (*is_open && bucket.starts_with(beginning)),
-                })
+        // A place is the fixed beginning of a resource, and whether anything can follow it.
+        let is_in_bucket = |(beginning, is_open): &(String, bool)| match beginning.split_once('/') {
+            Some((name, _)) => name == bucket,
+            None => beginning == bucket || (*is_open && bucket.starts_with(beginning)),
         };
-        (self.is_of_root || self.policies.values().any(mentions))
-            && self.limit.iter().all(|(_, limit)| mentions(limit))
+        let mentions_bucket = |policy: &Policy| policy.places(&key).iter().any(is_in_bucket);
+
+        if let Some((_, limit)) = &self.limit
+            && !mentions_bucket(limit)
+        {
+            return false;
+        }
+        self.is_of_root || self.policies.values().any(mentions_bucket)
     }
 }
 
@@ -356,7 +365,7 @@ async fn store_policies(
     rights: &Rights,
     is_dry_run: bool,
 ) -> Result<Result<(), String>, CommandError> {
-    for (name, policy) in rights.named() {
+    for (name, policy) in rights.policies_and_limit() {
         let request = PolicyRequest {
             document: policy.text().to_owned(),
             keep: true,
@@ -399,7 +408,7 @@ fn warn_of_opened_buckets(
     let opened: Vec<&str> = native_buckets
         .iter()
         .map(String::as_str)
-        .filter(|name| rights.apply_to(id, name))
+        .filter(|name| rights.may_reach_bucket(id, name))
         .collect();
     if !opened.is_empty() {
         let message = format!(
