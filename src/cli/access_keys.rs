@@ -123,9 +123,11 @@ pub(crate) async fn run(screen: &Screen, arguments: KeyArgs) -> Outcome {
         KeyCommand::Audit(arguments) => audit::audit(screen, arguments).await,
         KeyCommand::Explain(arguments) => identities::explain(screen, arguments).await,
         KeyCommand::Policy(command) => identities::policy(screen, command).await,
-        KeyCommand::Role(command) => identities::entries(screen, Section::Roles, command).await,
+        KeyCommand::Role(command) => {
+            identities::list_or_remove(screen, Section::Roles, command).await
+        }
         KeyCommand::Provider(command) => {
-            identities::entries(screen, Section::Providers, command).await
+            identities::list_or_remove(screen, Section::Providers, command).await
         }
         KeyCommand::Ls { connection } => {
             let client = connection.admin().await?;

@@ -423,6 +423,7 @@ async fn list(screen: &Screen, client: &Client) -> Result<(), CommandError> {
         let has_rows = !rows.is_empty();
         screen.show(&page.json, &titled_table(titles, rows))?;
         if has_rows {
+            // The titles are printed only once.
             titles = &[];
         }
     }

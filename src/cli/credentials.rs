@@ -79,7 +79,8 @@ impl Confirming {
     }
 }
 
-/// Makes `client` accept all consequences without a question if `yes` is true.
+/// Returns `client` with a reviewer for the consequences of changes. If `yes` is true, the reviewer
+/// accepts them all. Otherwise it asks the user.
 pub(crate) fn confirming(mut client: Client, yes: bool) -> Client {
     client.reviewer = Some(reviewer(yes));
     client
@@ -114,6 +115,7 @@ enum Purpose {
 fn key_in_variables(id_variable: &str, secret_variable: &str) -> Option<Key> {
     let mut id = variable(id_variable)?;
     if id.starts_with(TEMPORARY_PREFIX) {
+        // The HTTP API takes `ID/TOKEN` as the id of a temporary key.
         id = format!("{id}/{}", variable("AWS_SESSION_TOKEN")?);
     }
     let secret = variable(secret_variable)?;
@@ -210,10 +212,16 @@ pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Clien
     Ok(clients)
 }
 
-/// Creates a client for a command that needs the admin key of `node`, which the user has not named
-/// by its URL. So it gets no key from a variable: only its own admin key, or else the key that
-/// `login` saved for it.
-pub(crate) async fn owner_at(client: &Client, node: &NodeUrl) -> Result<Client, CommandError> {
+/// Creates a client for a command that needs the admin key of `node`, another member than that of
+/// `client`. It uses the admin key if `node` runs on this machine, or else the key that `login`
+/// saved for `node`.
+///
+/// It takes no key from an environment variable, because the URL of `node` comes from the member
+/// list, and not from the user.
+pub(crate) async fn owner_client_for(
+    client: &Client,
+    node: &NodeUrl,
+) -> Result<Client, CommandError> {
     let client = client.at(node);
     if node.is_on_this_machine()
         && asks_for_key(&client).await
@@ -278,10 +286,12 @@ async fn add_key(
 /// Gives `client` an access key that the user has not chosen for this node, if the node requires
 /// one. In order of preference, that is:
 ///
-/// 1. for a command on files, a key from `key create` in the AWS variables;
-/// 2. the admin key in the file of a node on this machine;
-/// 3. the root key in its variables;
-/// 4. any other key in the AWS variables.
+/// 1. unless the command needs the admin key: a temporary key in the AWS variables, or, if those
+///    have no key at all, one that the node gives for a web identity token;
+/// 2. for a command on files, a key from `key create` in the AWS variables;
+/// 3. the admin key in the file of a node on this machine;
+/// 4. the root key in its variables;
+/// 5. any other key in the AWS variables.
 async fn add_implicit_key(mut client: Client, purpose: Purpose) -> Result<Client, CommandError> {
     let aws_key = key_in_variables("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
     let root_key = key_in_variables("GOSSIP_CDN_ROOT_KEY", "GOSSIP_CDN_ROOT_SECRET");
@@ -299,7 +309,7 @@ async fn add_implicit_key(mut client: Client, purpose: Purpose) -> Result<Client
             (Some(key), _) if key.id.starts_with(TEMPORARY_PREFIX) => {
                 return client.with_key(key.clone());
             }
-            (None, Some((file, role))) => return with_role(client, &file, &role).await,
+            (None, Some((file, role))) => return assume_role(client, &file, &role).await,
             _ => {}
         }
     }
@@ -334,21 +344,24 @@ fn web_identity() -> Option<(String, String)> {
 }
 
 /// Trades the identity token in `file` for a temporary key of `role`, and gives `client` that key.
-async fn with_role(client: Client, file: &str, role: &str) -> Result<Client, CommandError> {
+async fn assume_role(client: Client, file: &str, role: &str) -> Result<Client, CommandError> {
     const SOURCE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
     /// A command gets only one key, so that must outlast it.
     const SECONDS: u64 = 12 * 3600;
 
     let token = std::fs::read_to_string(file)
         .map_err(|error| CommandError::of_file("read", Path::new(file), &error))?;
-    // A client with a key never sends it by plain HTTP across the internet.
-    let careful = client.clone().with_key(Key {
+    // The token is as secret as a key, and must not cross the internet by plain HTTP. Only a client
+    // that has a key refuses such connections, so this one gets a placeholder. The placeholder is
+    // never sent: the token replaces it in the `Authorization` header.
+    let placeholder = Key {
         id: role.to_owned(),
         secret: Secret::new(token.trim()),
         source: SOURCE.to_owned(),
-    })?;
+    };
+    let token_client = client.clone().with_key(placeholder)?;
     let path = format!("/-/credentials?role={}&seconds={SECONDS}", escaped(role));
-    let request = careful
+    let request = token_client
         .read(&path)
         .insert_header((header::AUTHORIZATION, token.trim()));
     let body = super::client::collect(client.success(request.send()).await?).await?;

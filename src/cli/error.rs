@@ -59,7 +59,7 @@ impl Tally {
         }
     }
 
-    /// Adds the errors of a later step.
+    /// Combines this tally with that of a `later` step. The earlier error decides the exit code.
     pub(crate) fn and(self, later: Self) -> Self {
         let first = self.first.or(later.first);
         Self { first }

@@ -140,7 +140,8 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     for (name, path) in blobs.chain(files) {
         if let Some(path) = path
             && let Destination::Folder(output) = &destination
-            && let Some(saved) = download_by_own_name(screen, &client, nodes, path, output).await
+            && let Some(saved) =
+                download_with_exact_name(screen, &client, nodes, path, output).await
         {
             print_path(screen, &saved)?;
             continue;
@@ -157,9 +158,13 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     Ok(tally)
 }
 
-/// Downloads a file whose name the user has typed, if [`safe_name`] would change that name, and
-/// returns its path. Returns `None` if the file needs no such care, or cannot be saved that way.
-async fn download_by_own_name(
+/// Downloads `file` into the folder `output` under the exact name that the user has typed, and
+/// returns its path. The usual download would replace a name such as `.env` with [`safe_name`],
+/// because it does not trust the uploader.
+///
+/// Returns `None` if the caller should use the usual download: if that keeps the name anyway, or if
+/// this one fails.
+async fn download_with_exact_name(
     screen: &Screen,
     client: &Client,
     nodes: &[Client],

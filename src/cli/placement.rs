@@ -15,7 +15,7 @@ use gossip_cdn_schema::trash::TrashSettings;
 use serde_json::{Value, json};
 
 use super::client::{Client, with_query};
-use super::credentials::owner_at;
+use super::credentials::owner_client_for;
 use super::error::{CommandError, Tally};
 use super::health::{MAKE_ROOM, describe_stall, storage_if_quick};
 use super::network::NamedMembers;
@@ -224,7 +224,7 @@ async fn client_of_member(client: Client, word: &str) -> Result<Client, CommandE
     }
 
     let name = printable(word);
-    let member = owner_at(&client, &members.url_of(&id)?).await?;
+    let member = owner_client_for(&client, &members.url_of(&id)?).await?;
     match member.json::<Value>("/-/status").await {
         Ok(status) if status["id"] == id => Ok(member),
         Ok(_) => Err(CommandError::Conflict(format!(

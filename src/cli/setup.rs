@@ -71,7 +71,8 @@ pub(crate) async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
         &json!({ "changes": changes, "consequences": consequences }),
         &text,
     )?;
-    // The headers of a response have room for only a few, and a dry run has none there.
+    // The client has shown the consequences in the headers of the response. But those have only the
+    // first few, and none in a dry run, so show the full list from the body.
     if let Some(reviewer) = &client.reviewer {
         reviewer.show(&Vec::from_iter(consequences.into_iter().map(|it| it.text)));
     }

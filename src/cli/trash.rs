@@ -76,9 +76,12 @@ async fn empty(screen: &Screen, arguments: TrashEmptyArgs) -> Outcome {
         )));
     }
 
-    // The emptying is recorded even if nothing matches, because a node that is away may have more.
-    let is_named = !matches!(path, TrashPath::Everything | TrashPath::Blobs);
-    let matches_nothing = is_named && !list::has_files(&client, &path).await?;
+    // A path that matches nothing may be mistyped, and is reported below. The request is sent all
+    // the same, because a node that is away may have such files.
+    let matches_nothing = match path {
+        TrashPath::Everything | TrashPath::Blobs => false,
+        TrashPath::Blob(_) | TrashPath::Objects { .. } => !list::has_files(&client, &path).await?,
+    };
     let route = with_query("/-/trash", &[("path", Some(path.to_string()))]);
     let emptied: Verbatim<EmptiedResponse> = client.change(Method::DELETE, &route).await?;
     for node in &emptied.read.missing {

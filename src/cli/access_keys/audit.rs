@@ -65,33 +65,44 @@ pub(super) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
     let response: GrantsResponse = client.json(&with_query("/-/access", &query)).await?;
     screen.show(&json!(response), &grant_table(&response.grants))?;
     if response.grants.is_empty() {
-        hint_at_ids(&client, arguments.created_by.as_deref()).await?;
+        refuse_key_name(&client, arguments.created_by.as_deref()).await?;
     }
     Ok(Tally::default())
 }
 
-/// Fails if `text` is the name of a key, and says which ids have that name. A name cannot stand for
-/// an id, because a thief could name a key after a revoked one.
-async fn hint_at_ids(client: &Client, text: Option<&str>) -> Result<(), CommandError> {
+/// Explains an empty result for the key id `text`: fails if `text` is really the name of a key, and
+/// says which ids have that name.
+///
+/// The name is not accepted in place of the id, because a thief could name a key after a revoked
+/// one.
+async fn refuse_key_name(client: &Client, text: Option<&str>) -> Result<(), CommandError> {
     let Some(text) = text else {
         return Ok(());
     };
-    let mut keys = client.json::<AccessKeysResponse>("/-/keys").await?.keys;
-    keys.retain(|key| key.name == text && key.id != text);
-    if keys.is_empty() {
+    let mut ids = Vec::new();
+    for key in client.json::<AccessKeysResponse>("/-/keys").await?.keys {
+        if key.name == text && key.id != text {
+            ids.push(key.id);
+        }
+    }
+    if ids.is_empty() {
         return Ok(());
     }
-    let ids = Vec::from_iter(keys.into_iter().map(|key| key.id)).join(" or ");
+    let ids = ids.join(" or ");
     let why = format!("nothing is known of the id {text}; the key with that name has the id {ids}");
     Err(CommandError::NotFound(printable(&why)))
 }
 
 /// Returns the grants that the key `id` has made, itself or through the keys that it has issued.
-pub(super) async fn made_by(client: &Client, id: &str) -> Result<Vec<GrantResponse>, CommandError> {
+pub(super) async fn grants_made_by(
+    client: &Client,
+    id: &str,
+) -> Result<Vec<GrantResponse>, CommandError> {
     let path = with_query("/-/access", &[("created_by", Some(id.to_owned()))]);
     Ok(client.json::<GrantsResponse>(&path).await?.grants)
 }
 
+/// Formats grants as the table that `access` prints.
 pub(super) fn grant_table(grants: &[GrantResponse]) -> String {
     let heading = ["KIND", "NAME", "CHANGED", "BY", "GRANT"];
     let mut rows = vec![heading.map(String::from).to_vec()];
@@ -129,8 +140,10 @@ pub(super) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
         screen.raw(&table(&rows))?;
     }
 
-    if trail.entries.iter().all(|entry| entry.action == "gap") {
-        hint_at_ids(&client, arguments.key.as_deref()).await?;
+    // Entries about gaps in the trail match every search.
+    let has_found_nothing = trail.entries.iter().all(|entry| entry.action == "gap");
+    if has_found_nothing {
+        refuse_key_name(&client, arguments.key.as_deref()).await?;
     }
     if trail.has_more {
         screen.note("there are earlier entries; narrow the search, or use --until or --limit");
@@ -144,9 +157,13 @@ pub(super) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
     Ok(Tally::default())
 }
 
+/// Formats an entry as a row of the table that `audit` prints. The last column has the action, its
+/// object, and then its consequences or else its detail.
 fn row_of(entry: &AuditEntry) -> Vec<String> {
     let mut action = entry.action.clone();
-    if !action.contains(&format!("/{}", entry.object)) && !entry.object.is_empty() {
+    // An action such as `PUT /photos/a.jpg` names its object already.
+    let is_object_in_action = action.contains(&format!("/{}", entry.object));
+    if !entry.object.is_empty() && !is_object_in_action {
         action += &format!(" {}", entry.object);
     }
     let consequences = Vec::from_iter(entry.consequences.iter().map(|it| it.text.as_str()));

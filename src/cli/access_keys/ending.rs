@@ -8,7 +8,7 @@ use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
 
-use super::audit::{grant_table, made_by};
+use super::audit::{grant_table, grants_made_by};
 use super::names::key_id;
 use super::variables_of;
 use crate::client::Client;
@@ -42,8 +42,10 @@ pub(super) struct RotateArgs {
     connection: Connection,
 }
 
-/// Revokes keys. Then lists what they have made that outlives them, and offers to revoke the keys
-/// among that. A revocation never waits for this list, which needs a majority.
+/// Revokes keys. Then lists the grants that they have made, which stay valid, and offers to revoke
+/// the keys among these grants too.
+///
+/// The revocation comes first, because the list needs a majority and must not delay it.
 pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let mut ids = Vec::new();
@@ -53,7 +55,7 @@ pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
     let mut tally = revoke_all(screen, &client, &ids).await?;
     for id in &ids {
         let id_text = printable(id);
-        let grants = match made_by(&client, id).await {
+        let grants = match grants_made_by(&client, id).await {
             Ok(grants) => grants,
             Err(error) if arguments.with_issued => return Err(error),
             Err(_) => {
@@ -74,10 +76,13 @@ pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
 
         let keys = grants.into_iter().filter(|grant| grant.kind == Topic::Key);
         let keys = Vec::from_iter(keys.map(|grant| grant.name));
+        if keys.is_empty() {
+            continue;
+        }
         let question = format!("Revoke the {} too?", counted(keys.len(), "key"));
-        if !keys.is_empty() && (arguments.with_issued || screen.confirm(&question)) {
+        if arguments.with_issued || screen.confirm(&question) {
             tally = tally.and(revoke_all(screen, &client, &keys).await?);
-        } else if !keys.is_empty() {
+        } else {
             screen.note("those keys still work; run this again with --with-issued to revoke them");
         }
     }

@@ -57,7 +57,7 @@ pub(super) enum EntryCommand {
     },
 }
 
-/// A section of a setup.
+/// The kind of entry that a command is about. Each kind is a section of a setup file.
 #[derive(Clone, Copy)]
 pub(super) enum Section {
     Policies,
@@ -79,6 +79,7 @@ pub(super) struct ExplainArgs {
     connection: Connection,
 }
 
+/// Runs a subcommand of `key policy`.
 pub(super) async fn policy(screen: &Screen, command: PolicyCommand) -> Outcome {
     match command {
         PolicyCommand::Set {
@@ -112,12 +113,19 @@ pub(super) async fn policy(screen: &Screen, command: PolicyCommand) -> Outcome {
                 &Vec::from_iter(lines).join("\n"),
             )?;
         }
-        PolicyCommand::Common(command) => return entries(screen, Section::Policies, command).await,
+        PolicyCommand::Common(command) => {
+            return list_or_remove(screen, Section::Policies, command).await;
+        }
     }
     Ok(Tally::default())
 }
 
-pub(super) async fn entries(screen: &Screen, section: Section, command: EntryCommand) -> Outcome {
+/// Runs `ls` or `rm` for the policies, the roles or the providers, as `section` says.
+pub(super) async fn list_or_remove(
+    screen: &Screen,
+    section: Section,
+    command: EntryCommand,
+) -> Outcome {
     match command {
         EntryCommand::Ls { connection } => {
             let setup: Setup = connection.admin().await?.json("/-/identities").await?;
@@ -165,14 +173,12 @@ fn rows(section: Section, setup: Setup) -> Vec<Vec<String>> {
             for (name, role) in setup.roles {
                 let claims = role.claims.iter().map(|(name, it)| format!("{name}={it}"));
                 let claims = Vec::from_iter(claims).join(" ");
-                let policies = role
-                    .policies
-                    .iter()
-                    .flatten()
-                    .map(|name| format!("policy:{name}"));
-                let may = Vec::from_iter(role.may.iter().cloned().chain(policies)).join(" ");
+                let mut may = role.may;
+                for policy in role.policies.unwrap_or_default() {
+                    may.push(format!("policy:{policy}"));
+                }
                 let arn = format!("arn:aws:iam::{ACCOUNT}:role/{name}");
-                rows.push(vec![name, role.provider, claims, may, arn]);
+                rows.push(vec![name, role.provider, claims, may.join(" "), arn]);
             }
         }
         Section::Providers => {

@@ -15,20 +15,21 @@ pub(crate) async fn key_id(client: &Client, word: &str) -> Result<String, Comman
     }
     let keys = match client.json::<AccessKeysResponse>("/-/keys").await {
         Ok(response) => response.keys,
+        // A client that may not list the keys can still use an id.
         Err(CommandError::Denied(_)) => Vec::new(),
         Err(error) => return Err(error),
     };
     if keys.iter().any(|key| key.id == word) {
         return Ok(word.to_owned());
     }
-    let id = only_id(word, "keys", keys.into_iter().map(|key| (key.name, key.id)))?;
+    let id = find_id_by_name(word, "keys", keys.into_iter().map(|key| (key.name, key.id)))?;
     Ok(id.unwrap_or_else(|| word.to_owned()))
 }
 
 /// Returns the id of the stored link that is called `name`.
 pub(crate) async fn link_id(client: &Client, name: &str) -> Result<String, CommandError> {
     let LinksResponse { links, .. } = client.json("/-/links").await?;
-    let id = only_id(
+    let id = find_id_by_name(
         name,
         "links",
         links.into_iter().map(|link| (link.name, link.id)),
@@ -40,8 +41,9 @@ pub(crate) async fn link_id(client: &Client, name: &str) -> Result<String, Comma
     })
 }
 
-/// Finds `name` among pairs of a name and an id. Fails if several `things` have that name.
-fn only_id(
+/// Returns the id that has `name`, among `pairs` of a name and an id. Fails if several have that
+/// name; `things` is the plural noun for that error.
+fn find_id_by_name(
     name: &str,
     things: &str,
     pairs: impl Iterator<Item = (String, String)>,

@@ -28,14 +28,17 @@ pub(crate) fn secret() -> Option<String> {
     secret_in(variable, "secret").or_else(|| secret_in(service_variable, "secret"))
 }
 
-/// Returns that secret, and then the one that it replaces, if that is configured too.
+/// Returns the network secrets of the node on this machine: the current one, and then the old one
+/// if that is configured too. Returns none if the current one cannot be read.
 pub fn secrets() -> Vec<String> {
+    let Some(current) = secret() else {
+        return Vec::new();
+    };
     let old =
-        || secret_in(variable, "old_secret").or_else(|| secret_in(service_variable, "old_secret"));
-    match secret() {
-        Some(current) => [current].into_iter().chain(old()).collect(),
-        None => Vec::new(),
-    }
+        secret_in(variable, "old_secret").or_else(|| secret_in(service_variable, "old_secret"));
+    let mut secrets = vec![current];
+    secrets.extend(old);
+    secrets
 }
 
 /// Returns the secret `setting` that a node's environment sets, directly or through a file.

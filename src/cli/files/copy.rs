@@ -82,7 +82,7 @@ impl CopyOptions {
     }
 }
 
-/// Reports a copied file in JSON. As text, only a dry run prints it.
+/// Prints the result for one copied file: always with `--json`, and otherwise only in a dry run.
 pub(crate) fn report_copy(
     screen: &Screen,
     options: CopyOptions,
@@ -135,8 +135,11 @@ struct Copier<'a> {
 
 /// The source and the destination of a copy, after their sides were found.
 enum Direction {
+    /// From this machine into a bucket.
     Up(PathBuf, KeyRef),
+    /// From the network to this machine.
     Down(Operand, PathBuf),
+    /// From the network into a bucket.
     Across(Operand, KeyRef),
 }
 
@@ -431,7 +434,8 @@ async fn plan_blob(
 }
 
 impl Copier<'_> {
-    /// Finds out where `source` and `destination` are.
+    /// Decides whether `source` and `destination` are local or stored, and parses them. Fails for a
+    /// move to or from this machine.
     async fn direction(&self, source: &str, destination: &str) -> Result<Direction, CommandError> {
         let CopyOptions {
             recursive,

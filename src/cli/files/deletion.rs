@@ -54,7 +54,7 @@ pub(crate) struct Deletion {
 
 /// The state of a listed file after the attempt to delete it.
 enum FileState {
-    /// The file no longer exists. It comes with an undo if this command has put it in the trash.
+    /// The file no longer exists. Has an [`Undo`] if this command has put it in the trash.
     Gone(Option<Undo>),
     /// The file was kept, because its content has changed since it was listed.
     Changed,
@@ -172,6 +172,7 @@ impl Deletion {
         if deleted.files > 0 {
             screen.note(&self.summary(deleted));
         }
+        // One restore of the folder, from the time of the first deletion, brings all files back.
         if let Some(since) = trashed_at.into_iter().min() {
             let path = format!("{}/{}", self.folder.bucket, self.folder.prefix());
             Undo { path, since }.print(screen, client).await;
@@ -233,7 +234,7 @@ impl Deletion {
         };
 
         match result {
-            Ok(response) => Ok(FileState::Gone(Undo::of(&response))),
+            Ok(response) => Ok(FileState::Gone(Undo::from_response(&response))),
             Err(CommandError::NotFound(_)) => Ok(FileState::Gone(None)),
             // A conflict does not say whether the file was deleted, changed or neither.
             Err(conflict @ CommandError::Conflict(_)) => {

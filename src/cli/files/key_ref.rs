@@ -21,12 +21,13 @@ pub(crate) fn without_scheme(text: &str) -> &str {
     text.strip_prefix(SCHEME).unwrap_or(text)
 }
 
-/// Parses an argument whose path is passed on as text.
+/// Parses a path argument that the node gets as text. A path with `s3://` is validated, and loses
+/// that scheme. Any other text stays as it is, because it may also be an id.
 pub(crate) fn path_text(text: &str) -> Result<String, String> {
-    match text.strip_prefix(SCHEME) {
-        Some(_) => text.parse::<KeyRef>().map(|_| without_scheme(text).into()),
-        None => Ok(text.to_owned()),
+    if text.starts_with(SCHEME) {
+        text.parse::<KeyRef>()?;
     }
+    Ok(without_scheme(text).to_owned())
 }
 
 /// A bucket, and a key in it that may be empty.

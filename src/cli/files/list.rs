@@ -177,14 +177,16 @@ async fn list_path(
     // A whole bucket is a folder even if it is empty. Any other folder exists only if it has
     // entries.
     let mut is_folder = path.key.is_empty();
-    let mut is_first_page = true;
+    let mut needs_titles = true;
     let mut pages = path.pages(recursive);
     while let Some(page) = pages.next(client).await? {
         let has_entries = !page.read.objects.is_empty() || !page.read.folders.is_empty();
         is_folder |= has_entries;
         if is_folder {
-            screen.show(&page.json, &key_table(page.read, is_first_page))?;
-            is_first_page &= !has_entries;
+            screen.show(&page.json, &key_table(page.read, needs_titles))?;
+        }
+        if has_entries {
+            needs_titles = false;
         }
     }
     if is_folder {
@@ -208,7 +210,9 @@ fn key_table(page: KeysResponse, is_first_page: bool) -> String {
             bytes(object.size),
             object.key,
         ];
-        row.extend(object.encrypted.then(|| "encrypted".to_owned()));
+        if object.encrypted {
+            row.push("encrypted".to_owned());
+        }
         rows.push(row);
     }
     let titles = ["WRITTEN", "SIZE", "NAME"];

@@ -136,7 +136,7 @@ async fn delete_with_undo(
     let response = client
         .perform(Method::DELETE, &format!("{route}?undo"))
         .await?;
-    if let Some(undo) = Undo::of(&response) {
+    if let Some(undo) = Undo::from_response(&response) {
         undo.print(screen, client).await;
     }
     Ok(())

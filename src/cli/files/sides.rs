@@ -29,48 +29,55 @@ pub(super) struct Sides<'a> {
 }
 
 impl Sides<'_> {
-    /// Finds the source `text` of a copy to `destination`.
+    /// Decides whether the source operand `text` is local or stored. `destination` is the other
+    /// operand, as the user has written it. Fails if `text` could be both.
     pub(super) async fn source(&self, text: &str, destination: &str) -> Result<Side, CommandError> {
-        let side = by_spelling(text)?;
+        let side = guess_side(text)?;
         let Side::Stored(Operand::Path(path)) = &side else {
             return Ok(side);
         };
         if text.starts_with(SCHEME) {
             return Ok(side);
         }
-        let follows_aws = destination.starts_with(SCHEME);
-        if Path::new(text).symlink_metadata().is_err() {
-            if follows_aws {
+        // In the AWS CLI, a plain word next to an `s3://` operand is a local path.
+        let is_aws_style = destination.starts_with(SCHEME);
+        let exists_locally = Path::new(text).symlink_metadata().is_ok();
+        if !exists_locally {
+            if is_aws_style {
                 return Err(CommandError::NotFound(printable(&format!(
                     "there is no {text} on this machine; for a bucket, write {SCHEME}{text}"
                 ))));
             }
             return Ok(side);
         }
-        let is_clear = follows_aws && !self.force;
-        if !is_clear && self.is_bucket(path).await? {
+        // With `--force`, a wrong guess would replace files, so the style alone does not decide.
+        let must_check_bucket = !is_aws_style || self.force;
+        if must_check_bucket && self.is_bucket(path).await? {
             return Err(ambiguous(text));
         }
         Ok(Side::Local(text.into()))
     }
 
-    /// Finds the destination `text` of a copy of a stored file, which the user has written as
-    /// `source`.
+    /// Decides whether the destination operand `text` is local or stored, in a copy of a stored
+    /// file. `source` is the other operand, as the user has written it. Fails if `text` could be
+    /// both.
     pub(super) async fn destination(&self, text: &str, source: &str) -> Result<Side, CommandError> {
-        let side = by_spelling(text)?;
+        let side = guess_side(text)?;
         let path = match &side {
             Side::Stored(_) => bucket_path(text)?,
             Side::Local(_) => return Ok(side),
         };
-        let seems_local = source.starts_with(SCHEME) || Path::new(&path.bucket).exists();
-        if text.starts_with(SCHEME) || !seems_local {
+        let is_aws_style = source.starts_with(SCHEME);
+        let may_be_local = is_aws_style || Path::new(&path.bucket).exists();
+        if text.starts_with(SCHEME) || !may_be_local {
             return Ok(Side::Stored(Operand::Path(path)));
         }
-        // A key that may only upload cannot see its bucket.
         let may_be_bucket = match path.contains_files(self.client).await {
             Ok(_) => true,
             Err(CommandError::NotFound(_)) => false,
-            Err(CommandError::Denied(_)) => self.force || !source.starts_with(SCHEME),
+            // The bucket may exist, because a key that may only upload cannot see it. As for a
+            // source, the style decides only without `--force`.
+            Err(CommandError::Denied(_)) => !is_aws_style || self.force,
             Err(error) => return Err(error),
         };
         if may_be_bucket {
@@ -98,8 +105,9 @@ pub(super) fn bucket_path(text: &str) -> Result<KeyRef, CommandError> {
     })
 }
 
-/// Returns the side that the form of `text` suggests. Only a path on this machine is certain.
-fn by_spelling(text: &str) -> Result<Side, CommandError> {
+/// Guesses the side from the form of `text` alone. A result of `Local` is certain, but one of
+/// `Stored` may also be a relative path on this machine.
+fn guess_side(text: &str) -> Result<Side, CommandError> {
     match text.parse() {
         Ok(operand) => Ok(Side::Stored(operand)),
         // A mistyped URL or an unset shell variable must not become a local path.

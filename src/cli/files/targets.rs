@@ -11,8 +11,9 @@ use crate::screen::printable;
 pub(crate) struct Targets(RefCell<BTreeSet<String>>);
 
 impl Targets {
-    /// Reserves `target` for one file. Fails if the command has another file for it, which
-    /// `--force` would replace, and whose source a move has deleted.
+    /// Reserves `target` for one file. Fails if the command has reserved it for another file
+    /// already. With `--force`, the second file would replace the first, and a move would lose the
+    /// first altogether.
     pub(crate) fn claim(&self, target: &str) -> Result<(), CommandError> {
         if self.0.borrow_mut().insert(target.to_owned()) {
             return Ok(());

@@ -19,7 +19,8 @@ use crate::files::targets::Targets;
 use crate::files::{Amount, Operand};
 use crate::screen::{Screen, printable};
 
-/// Returns whether a copy to `destination` goes inside it.
+/// Returns whether `destination` is an existing folder, or ends in a slash. A copy then goes inside
+/// it.
 pub(crate) fn is_local_folder(destination: &Path) -> bool {
     destination.is_dir() || destination.to_string_lossy().ends_with(is_separator)
 }
@@ -35,7 +36,7 @@ pub(crate) struct Download<'a> {
 impl Download<'_> {
     /// Copies a file, or with `-r` a folder, to `destination`. That may be `-` or a device.
     pub(crate) async fn run(&self, source: &Operand, destination: &Path) -> Outcome {
-        let (name, own_name) = match source {
+        let (name, typed_name) = match source {
             Operand::Blob(name) => (name.clone(), None),
             Operand::Path(path) => {
                 let is_whole_folder =
@@ -44,6 +45,7 @@ impl Download<'_> {
                     return self.copy_folder(path, destination).await;
                 }
                 if is_whole_folder {
+                    // The error says that this is a folder.
                     return Err(path.explain_absence(self.client).await);
                 }
                 if self.options.recursive {
@@ -52,15 +54,16 @@ impl Download<'_> {
                 (path.blob_name(self.client), Some(base_name(&path.key)))
             }
         };
-        self.copy_file(&name, own_name, destination).await?;
+        self.copy_file(&name, typed_name, destination).await?;
         Ok(Tally::default())
     }
 
-    /// Copies one file. `own_name` is its name if the user has typed that.
+    /// Copies one file. `typed_name` is the last part of its path, if the user has named it by a
+    /// path. Otherwise its name comes from the uploader, and is made safe.
     async fn copy_file(
         &self,
         name: &BlobName,
-        own_name: Option<&str>,
+        typed_name: Option<&str>,
         destination: &Path,
     ) -> Result<(), CommandError> {
         let Self { screen, client, .. } = *self;
@@ -74,10 +77,12 @@ impl Download<'_> {
         let blob = client.resolve(name).await?;
         let nodes = [client.of(&blob)];
         let wanted = describe(&nodes, &blob).await?;
-        let label = match own_name {
+        let label = match typed_name {
             Some(name) => name.to_owned(),
-            None => (wanted.file_name.as_deref().and_then(safe_name))
-                .unwrap_or_else(|| blob.id.to_string()),
+            None => {
+                let uploaded_name = wanted.file_name.as_deref().and_then(safe_name);
+                uploaded_name.unwrap_or_else(|| blob.id.to_string())
+            }
         };
         let path = if is_local_folder(destination) {
             safe_path(destination, &label)?
@@ -135,7 +140,9 @@ impl Download<'_> {
         Ok(tally)
     }
 
-    /// Returns the local folder that receives the files of `folder`.
+    /// Returns the local folder that receives the files of `folder`. If `destination` is a folder,
+    /// that is a subfolder with the name of `folder`. With `--merge`, or for a new name, it is
+    /// `destination` itself.
     fn output_folder(&self, folder: &KeyRef, destination: &Path) -> Result<PathBuf, CommandError> {
         if destination.as_os_str() == "-" || (destination.exists() && !destination.is_dir()) {
             return Err(CommandError::Usage(format!(

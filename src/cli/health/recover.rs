@@ -112,7 +112,8 @@ async fn check_majority(client: &Client) -> Result<(), CommandError> {
     let response = client.answer(client.read("/readyz?strong").send()).await?;
     let status = response.status();
     let body = collect(response).await?;
-    // A node that is draining or full is not ready, but says so only if a majority answers.
+    // A draining or full node is not ready either. It reports these states only after it has
+    // reached a majority, so they count as success.
     let takes_no_uploads = client
         .parse::<ReadinessProblem>(&body)
         .is_ok_and(|problem| {

@@ -46,14 +46,17 @@ pub(crate) async fn run(screen: &Screen, arguments: StatusArgs) -> Outcome {
 /// Lines of the summary, each with its label.
 type Fields = Vec<(&'static str, String)>;
 
+/// Returns a JSON string, or "unknown" for any other value.
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or("unknown")
 }
 
+/// Formats a JSON number as a size, or returns "unknown" for any other value.
 fn size(value: &Value) -> String {
     value.as_u64().map_or_else(|| "unknown".to_owned(), bytes)
 }
 
+/// Formats a JSON number with its `noun`, or returns "unknown" for any other value.
 fn count(value: &Value, noun: &str) -> String {
     value
         .as_u64()

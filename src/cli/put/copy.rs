@@ -34,6 +34,7 @@ impl LocalCopy<'_> {
     /// an existing folder. An error for one file does not stop the others.
     pub(crate) async fn run(&self, path: &Path, destination: &KeyRef) -> Outcome {
         let Self { screen, client, .. } = *self;
+        // A key that may only upload cannot list the bucket, so an error is ignored here.
         if let Ok(Some(page)) = destination.pages(false).next(client).await {
             check_not_site(&page.read.bucket)?;
         }
@@ -80,6 +81,7 @@ impl LocalCopy<'_> {
             let mut source = source?;
             let relative_path = source.relative_path.take().unwrap_or_default();
             let to = target_file(folder.as_ref().unwrap_or(destination), &relative_path)?;
+            // `copy_file` uploads to the top of the bucket, so the relative path is the whole key.
             source.name = Some(base_name(&to.key).to_owned());
             source.relative_path = Some(to.key.clone());
             plan.push((source, to));
@@ -128,19 +130,19 @@ impl LocalCopy<'_> {
             Err(error) => return Err(error),
         };
         // With `--force` an equal file is sent too, which repairs one whose copies are lost.
-        let is_there = match &existing {
-            Some(object) if !options.force => {
-                if !has_same_content(client, source, object).await {
-                    let why = format!("{to} exists already; --force replaces it");
-                    return Err(CommandError::Conflict(printable(&why)));
-                }
-                true
+        let mut needs_upload = true;
+        if let Some(object) = &existing
+            && !options.force
+        {
+            if !has_same_content(client, source, object).await {
+                let why = format!("{to} exists already; --force replaces it");
+                return Err(CommandError::Conflict(printable(&why)));
             }
-            Some(_) | None => false,
-        };
+            needs_upload = false;
+        }
 
         let mut size = source.size.unwrap_or_default();
-        if !is_there && !options.dry_run {
+        if needs_upload && !options.dry_run {
             let upload_options = UploadOptions {
                 to: Some(KeyRef {
                     bucket: to.bucket.clone(),

@@ -24,7 +24,9 @@ pub(crate) fn rows<'a>(
             blob.media_type.clone().unwrap_or_default(),
             name_of(&blob.file_name, &blob.bucket, &blob.key),
         ];
-        row.extend(blob.encrypted.then(|| "encrypted".to_owned()));
+        if blob.encrypted {
+            row.push("encrypted".to_owned());
+        }
         rows.push(row);
     }
     let titles = ["ID", "WRITTEN", "SIZE", "COPIES", "TYPE", "NAME"];

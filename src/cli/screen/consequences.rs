@@ -17,7 +17,8 @@ struct User {
     seen: RefCell<BTreeSet<String>>,
 }
 
-/// Returns the reviewer for the changes of a command. It asks unless it `confirms_all`.
+/// Returns the reviewer that prints the consequences of changes. With `confirms_all` it accepts
+/// them; otherwise it asks the user.
 pub(crate) fn reviewer(confirms_all: bool) -> Rc<dyn Reviewer> {
     Rc::new(User {
         screen: Screen::new(false),
@@ -30,13 +31,14 @@ impl User {
     /// Prints those `consequences` that are new, and returns whether there are any.
     fn print_new(&self, consequences: &[String]) -> bool {
         let mut seen = self.seen.borrow_mut();
-        let known = seen.len();
+        let mut has_new = false;
         for text in consequences {
             if seen.insert(text.clone()) {
+                has_new = true;
                 self.screen.note(&format!("this {}", printable(text)));
             }
         }
-        seen.len() > known
+        has_new
     }
 }
 
@@ -46,10 +48,15 @@ impl Reviewer for User {
     }
 
     fn confirm(&self, consequences: &[String]) -> bool {
-        let has_news = self.print_new(consequences);
-        let is_confirmed = self.confirms_all || !has_news || self.screen.confirm("Go on?");
+        let has_new = self.print_new(consequences);
+        // The user is not asked about consequences that were printed before, and not refused.
+        if self.confirms_all || !has_new {
+            return true;
+        }
+        let is_confirmed = self.screen.confirm("Go on?");
         if !is_confirmed {
-            self.seen.take();
+            // Forget the list, so that it does not count as accepted if it comes again.
+            self.seen.borrow_mut().clear();
         }
         is_confirmed
     }

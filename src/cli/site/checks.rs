@@ -19,8 +19,8 @@ pub(crate) enum Detail {
     Problems,
 }
 
-/// Checks a site or its preview, and prints the results. Returns `None` if there are none, as for
-/// a key that may publish but lacks the admin right.
+/// Has the node check the names and the origins of a site or its preview, and prints and returns
+/// the results. Returns `None` if the request fails, as it does for a key without the admin right.
 pub(crate) async fn report(
     screen: &Screen,
     client: &Client,

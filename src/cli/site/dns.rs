@@ -127,7 +127,8 @@ async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
     let bytes = std::fs::read(file).map_err(|error| CommandError::of_file("read", file, &error))?;
     let change = DomainChange {
         name_servers: arguments.ns.as_deref().map(normalize_all),
-        // Comments may have any encoding. The node refuses a record in which this replaces a byte.
+        // The file need not be UTF-8, because its comments may have any encoding. If the lossy
+        // conversion changes a record, the node refuses that record.
         zone_file: Some(String::from_utf8_lossy(&bytes).into_owned()),
         ..DomainChange::default()
     };
@@ -139,7 +140,8 @@ async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
     }
 }
 
-/// Sends a change of a domain, and prints what it has removed and what is not served.
+/// Sends a change of a domain. Prints the records that it has removed, and warnings about records
+/// that are stored but not served.
 async fn store(
     screen: &Screen,
     connection: Connection,

@@ -38,9 +38,16 @@ struct TrashTotals {
 impl TrashTotals {
     fn add(&mut self, file: &TrashedFile) {
         self.amount.add(file.size);
-        self.incomplete += u64::from(!file.complete);
-        if file.removed.is_some() && (self.earliest.is_none() || file.removed < self.earliest) {
-            self.earliest.clone_from(&file.removed);
+        if !file.complete {
+            self.incomplete += 1;
+        }
+        if let Some(removed) = &file.removed
+            && self
+                .earliest
+                .as_ref()
+                .is_none_or(|earliest| removed < earliest)
+        {
+            self.earliest = Some(removed.clone());
         }
     }
 }
@@ -94,8 +101,12 @@ pub(super) async fn has_files(client: &Client, path: &TrashPath) -> Result<bool,
     loop {
         let query = [("path", Some(path.to_string())), ("after", after)];
         let page: TrashPage = client.json(&with_query("/-/trash", &query)).await?;
-        if !page.files.is_empty() || page.next.is_none() {
-            return Ok(!page.files.is_empty());
+        if !page.files.is_empty() {
+            return Ok(true);
+        }
+        // A page may be empty although others follow.
+        if page.next.is_none() {
+            return Ok(false);
         }
         after = page.next;
     }

@@ -21,7 +21,9 @@ pub(super) async fn left_behind(
     let mut errors = Vec::new();
     let mut pages = FilePages::new(client, Listing::Lost);
     while let Some(page) = pages.next_page().await? {
-        let error = if page.absent.is_empty() && !page.recoverable {
+        // A file is certainly lost only if no absent node and no recovery can bring it back.
+        let is_certainly_lost = page.absent.is_empty() && !page.recoverable;
+        let error = if is_certainly_lost {
             CommandError::NotFound(
                 "no complete older version was found; upload the file again, or use a backup"
                     .into(),

@@ -73,6 +73,7 @@ struct RestoreReport {
     tally: Tally,
 }
 
+/// Runs `trash restore`.
 pub(super) async fn run(screen: &Screen, arguments: TrashRestoreArgs) -> Outcome {
     let path = if arguments.lost {
         arguments.selection.or_everything()
@@ -98,7 +99,7 @@ pub(super) async fn run(screen: &Screen, arguments: TrashRestoreArgs) -> Outcome
 
     let mut report = RestoreReport::default();
     let mut lost_paths = BTreeSet::new();
-    let result = perform(screen, &client, request.clone(), |file| {
+    let result = restore_in_steps(screen, &client, request.clone(), |file| {
         if request.lost {
             lost_paths.insert(file.path.clone());
         }
@@ -111,6 +112,7 @@ pub(super) async fn run(screen: &Screen, arguments: TrashRestoreArgs) -> Outcome
         }
     }
 
+    // An error of the restore is returned only after the summary of what it has done until then.
     if report.is_empty() {
         result?;
         return Err(nothing_matched(&path, &request));
@@ -134,7 +136,7 @@ async fn ask_about_public_files(
         ..request.clone()
     };
     let mut count = 0_u64;
-    perform(screen, client, dry_run, |file| {
+    restore_in_steps(screen, client, dry_run, |file| {
         if file.outcome == RestoreOutcome::WouldBePublic {
             count += 1;
             screen.note(&format!("{} would become public", name_of(file)));
@@ -145,9 +147,11 @@ async fn ask_about_public_files(
     Ok(count > 0 && screen.confirm(&format!("Let everybody read {}?", counted(count, "file"))))
 }
 
-/// Sends all steps of a restore, and calls `visit` for each file. Returns the time up to which
-/// files may be gone without a trace, if the trash does not reach back far enough.
-async fn perform(
+/// Sends all steps of a restore, and calls `visit` for each file.
+///
+/// Returns a time if the trash does not reach back far enough: files that were removed up to then
+/// may have been erased to make room, and the restore cannot name them.
+async fn restore_in_steps(
     screen: &Screen,
     client: &Client,
     mut request: TrashRestoreRequest,
@@ -168,6 +172,8 @@ async fn perform(
     }
 }
 
+/// Sends one step of a restore, and returns its result. Retries while the node is busy, and adds
+/// advice to the error of a full node.
 async fn send_step(
     client: &Client,
     request: &TrashRestoreRequest,
@@ -284,7 +290,8 @@ fn nothing_matched(path: &TrashPath, request: &TrashRestoreRequest) -> CommandEr
     ))
 }
 
-/// Returns the error for a restore from a trash that is whole only after `time`.
+/// Returns the error for a restore that may lack files, because the trash has erased some that were
+/// removed up to `time`.
 fn may_lack_files(time: &str) -> CommandError {
     CommandError::Failed(printable(&format!(
         "further files may be missing: some that were removed up to {time} have left the trash to \

@@ -24,7 +24,7 @@ pub(crate) struct Undo {
 impl Undo {
     /// Reads the response to a delete with the parameter `undo`. Returns `None` if the file did not
     /// go to the trash.
-    pub(crate) fn of(response: &ClientResponse) -> Option<Self> {
+    pub(crate) fn from_response(response: &ClientResponse) -> Option<Self> {
         let query = header(response, UNDO)?.as_bytes();
         let field = |wanted: &str| form_urlencoded::parse(query).find(|(name, _)| name == wanted);
         let (_, path) = field("path")?;
@@ -35,7 +35,8 @@ impl Undo {
         })
     }
 
-    /// Prints the command, and who can use the trash.
+    /// Prints the `trash restore` command that undoes the delete. Adds a note if the user's key
+    /// cannot run it, or if everybody can read the trash.
     pub(crate) async fn print(&self, screen: &Screen, client: &Client) {
         if let Some(note) = describe_access(client).await {
             screen.note_once(note);
@@ -77,6 +78,7 @@ fn shell_word(text: &str) -> String {
     if printable(text) == text {
         return format!("'{}'", text.replace('\'', r"'\''"));
     }
+    // In the form `$'...'`, a shell reads octal escapes.
     let mut escaped = String::new();
     for byte in text.bytes() {
         if is_plain(byte) {
