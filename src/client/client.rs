@@ -99,7 +99,8 @@ pub struct Client {
     pub node: NodeUrl,
     key: Option<Key>,
     channel: Channel,
-    /// The confirmation for the request that is being built, if its user has given one.
+    /// Passes a confirmation from [`Self::persist`] to [`Self::write`], through the caller's
+    /// closure that builds the request.
     confirmation: Rc<Cell<Option<String>>>,
     /// Why the admin key of a node on this machine is not used.
     #[doc(hidden)]
@@ -413,9 +414,9 @@ impl Client {
             .await
     }
 
-    /// Calls `send` to send a request, and waits for a successful response. While the node answers
-    /// 503 with a short `Retry-After`, waits and sends the request again, a few times at most. So
-    /// it does if the node asks for a confirmation, and the reviewer gives that.
+    /// Calls `send` to send a request, and waits for a successful response. Sends the request
+    /// again, a few times at most, in two cases: after a 503 with a short `Retry-After`, and after
+    /// a 409 that lists consequences which the reviewer confirms.
     pub async fn persist(
         &self,
         send: impl Fn() -> SendClientRequest,
@@ -423,7 +424,8 @@ impl Client {
         let mut attempt = 1;
         let mut confirmation = None;
         loop {
-            // `send` takes this at once, so no other request can get it.
+            // `send` calls `Self::write`, which moves the confirmation into a header. Nothing is
+            // awaited in between, so no other request can get it.
             self.confirmation.set(confirmation.clone());
             let response = self.answer(send()).await?;
             if response.status().is_success() {
@@ -444,8 +446,9 @@ impl Client {
         }
     }
 
-    /// Returns the confirmation that a response with status 409 asks for. Fails if it has another
-    /// reason, or if the reviewer does not agree.
+    /// Shows the reviewer the consequences in a response with status 409, and returns the value of
+    /// the header that confirms them. Fails if the conflict has another reason, or if the reviewer
+    /// does not agree.
     async fn confirm(&self, response: ClientResponse) -> Result<String, Error> {
         let body = collect(response).await.unwrap_or_default();
         let (Some(reviewer), Ok(list)) = (&self.reviewer, self.parse::<Unconfirmed>(&body)) else {

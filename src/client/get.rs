@@ -136,10 +136,12 @@ pub async fn describe(nodes: &[Client], blob: &BlobRef) -> Result<WantedBlob, Er
         let is_listed = listing.is_ok();
         match listing.and_then(|listing| WantedBlob::from_listing(blob, listing)) {
             Ok(wanted) => return Ok(wanted),
-            // A node that lacks the key of a file lists no digest. A download says why.
+            // The listing is unusable, for example without a digest because the node lacks the
+            // file's key. The error of a download gives the reason, so prefer that.
             Err(error @ Error::Failed(_)) if is_listed => {
                 let download = node.read(&format!("/blobs/{}", blob.id)).send();
-                first_error = first_error.or(node.success(download).await.err().or(Some(error)));
+                let error = node.success(download).await.err().unwrap_or(error);
+                first_error = first_error.or(Some(error));
             }
             Err(error) => first_error = first_error.or(Some(error)),
         }

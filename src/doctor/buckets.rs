@@ -7,15 +7,15 @@ use gossip_cdn_schema::buckets::{BucketResponse, BucketsResponse};
 /// Returns the names of the buckets that are not public and do not encrypt, as a text for a
 /// message, or `None` if there is none.
 pub async fn unencrypted_buckets(client: &Client) -> Result<Option<String>, Error> {
-    name_buckets(client, |bucket| {
+    list_bucket_names(client, |bucket| {
         !bucket.public && !bucket.site && !bucket.encryption
     })
     .await
 }
 
-/// Returns the first names of the buckets that `is_wanted` accepts, as one text; `None` if there
-/// are none.
-pub(crate) async fn name_buckets(
+/// Returns the names of the buckets that `is_wanted` accepts, separated by commas, or `None` if
+/// there are none. A long list is cut short, and ends with "and more".
+pub(crate) async fn list_bucket_names(
     client: &Client,
     is_wanted: fn(&BucketResponse) -> bool,
 ) -> Result<Option<String>, Error> {

@@ -24,6 +24,7 @@ pub(super) async fn check(client: &Client, keys: &KeyStanding) -> Vec<Finding> {
     findings
 }
 
+/// Returns the most serious problem with this node's encryption keys, if it has any.
 fn check_keys(keys: &KeyStanding) -> Option<Finding> {
     if keys.missing {
         return Some(Finding::fault(
@@ -49,6 +50,7 @@ fn check_keys(keys: &KeyStanding) -> Option<Finding> {
     })
 }
 
+/// Returns whether the members belong to several owners. Returns false if they cannot be listed.
 async fn has_other_owners(client: &Client) -> bool {
     let known: Result<Members, _> = client.json("/-/members").await;
     known.is_ok_and(|known| {

@@ -158,6 +158,7 @@ pub async fn diagnose(client: &Client, observer: Observer, note: &dyn Fn(&str)) 
     let client = &client;
 
     let mut findings = match check_connection_and_clock(client).await {
+        // It says nothing that a node reaches itself, and agrees with its own clock.
         Ok(_) if observer == Observer::Node => Vec::new(),
         Ok(findings) => findings,
         Err(error) if observer == Observer::Node => {
@@ -225,7 +226,7 @@ async fn inspect(client: &Client, observer: Observer, stored: Storage) -> Vec<Fi
         }
     }
     findings.extend(encryption::check(client, &status.standing.keys).await);
-    if let Ok(Some(names)) = buckets::name_buckets(client, |it| it.public_writes).await {
+    if let Ok(Some(names)) = buckets::list_bucket_names(client, |it| it.public_writes).await {
         findings.push(Finding::warning(
             "buckets",
             format!("everybody may upload or delete in these buckets: {names}"),

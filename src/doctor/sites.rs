@@ -10,22 +10,25 @@ use gossip_cdn_schema::status::StatusResponse;
 use super::{Finding, Verdict, dns, origins};
 use crate::names;
 
-/// Runs all these checks. Only a key with the admin right gets those of single names and origins.
+/// Checks the name servers, and the host names, certificates and origins of all sites. Without the
+/// admin right, there are no findings about single names and origins.
 pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Finding> {
     let name_servers = dns::check(client).await;
-    let of_names = match names::ask(client, None, None).await {
+    let name_findings = match names::ask(client, None, None).await {
         Ok(response) => findings_in(&response, &name_servers),
         Err(Error::Denied(_)) => Vec::new(),
         Err(error) => vec![Finding::unknown("sites", error.to_string())],
     };
-    let has_finding = |check: &str| of_names.iter().any(|finding| finding.check == check);
+    let has_finding = |check: &str| name_findings.iter().any(|finding| finding.check == check);
 
     let mut findings = Vec::new();
-    // Visitors may not have met a dead origin yet, and it must not be called fine then.
-    if let Some(finding) = origins::check(&status.cache)
-        && !(finding.verdict == Verdict::Fine && has_finding("origins"))
-    {
-        findings.push(finding);
+    if let Some(finding) = origins::check(&status.cache) {
+        // The cache knows only what visitors have met. Do not call the origins fine if the node's
+        // own request has just found a problem.
+        let is_contradicted = finding.verdict == Verdict::Fine && has_finding("origins");
+        if !is_contradicted {
+            findings.push(finding);
+        }
     }
     if status.lacks_certificate && !has_finding("https") {
         findings.push(Finding::warning(
@@ -36,12 +39,13 @@ pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Findi
         ));
     }
     findings.extend(name_servers);
-    findings.extend(of_names);
+    findings.extend(name_findings);
     findings
 }
 
-/// Returns a finding for each problem, or a single one if all is well. Leaves out a name whose
-/// records one of the `earlier` findings already asks for.
+/// Returns a finding for each problem in `response`, or a single one if all is well. Skips a
+/// problem if the remedy of an `earlier` finding already lists one of the DNS records that it
+/// needs.
 fn findings_in(response: &NamesResponse, earlier: &[Finding]) -> Vec<Finding> {
     let is_advised = |record: &String| {
         let mut remedies = earlier.iter().filter_map(|it| it.remedy.as_deref());
@@ -57,7 +61,8 @@ fn findings_in(response: &NamesResponse, earlier: &[Finding]) -> Vec<Finding> {
             CheckState::Pending | CheckState::Warning => Verdict::Warning,
         };
         has_problem = true;
-        if !line.result.records.iter().any(is_advised) {
+        let is_duplicate = line.result.records.iter().any(is_advised);
+        if !is_duplicate {
             findings.push(Finding {
                 check: line.check,
                 verdict,

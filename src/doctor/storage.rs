@@ -317,6 +317,7 @@ pub(super) fn check_free_space(disk: Option<&Disk>) -> Finding {
     // Uploads may use neither the reserve nor the headroom.
     let refusal_threshold = reserve.saturating_add(headroom).saturating_add(LEAST_ROOM);
     let warning_threshold = reserve.saturating_mul(2).saturating_add(headroom);
+    // The trash makes way for uploads, so it counts as room for them.
     let available = free.saturating_add(trash);
     if free <= reserve {
         Finding::fault(

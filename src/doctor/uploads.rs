@@ -29,6 +29,7 @@ pub(super) fn check(status: &StatusResponse) -> Option<Finding> {
     })
 }
 
+/// Warns if the upload queue is overloaded. Reports its counters unless they are all zero.
 fn check_queue(queue: UploadQueue) -> Finding {
     let UploadQueue {
         waiting,
