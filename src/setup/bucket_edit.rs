@@ -107,8 +107,13 @@ impl BucketEdit {
 
     /// Returns the new values, for the audit trail.
     pub fn summary(&self) -> String {
-        let changed = self.0.iter().filter(|(_, change)| change.from != change.to);
-        Vec::from_iter(changed.map(|(name, change)| format!("{name}={}", change.to))).join("; ")
+        let mut values = Vec::new();
+        for (name, change) in &self.0 {
+            if change.from != change.to {
+                values.push(format!("{name}={}", change.to));
+            }
+        }
+        values.join("; ")
     }
 
     /// Applies the edit to the `config` of `bucket`. Fails, and leaves `config` as it is, if a
@@ -119,17 +124,20 @@ impl BucketEdit {
         owner: &OwnerSettings,
         config: &mut BucketConfig,
     ) -> Result<(), Error> {
+        // This refuses the fields of `config` that are not editable settings.
         self.actions()?;
         let mut after = config.clone();
         for (name, change) in &self.0 {
             after = with_value(&after, name, &change.to)?;
         }
-        // A request that is repeated finds its own result.
+        // If the settings have the new values already, as after a retry, that is no conflict.
         if after == *config {
             return Ok(());
         }
         for (name, change) in &self.0 {
-            if with_value(config, name, &change.from)? != *config {
+            // Parsed settings are compared, because one value can have several forms in JSON.
+            let as_author_saw_it = with_value(config, name, &change.from)?;
+            if as_author_saw_it != *config {
                 let why = format!(
                     "Somebody has changed the setting {name} in the meantime, so nothing was \
                      saved. Read the settings again."
@@ -177,7 +185,7 @@ fn with_value(config: &BucketConfig, name: &str, value: &Value) -> Result<Bucket
 /// Checks the new public prefixes, policy and CORS rules.
 fn check_access(bucket: &str, before: &BucketConfig, after: &BucketConfig) -> Result<(), Error> {
     let mut new_prefixes = after.public.difference(&before.public);
-    if !new_prefixes.all(|prefix| is_folder(prefix)) {
+    if new_prefixes.any(|prefix| !is_folder(prefix)) {
         return Err(invalid(
             "A public folder must end in a slash. Otherwise images would also cover \
              images-private/.",

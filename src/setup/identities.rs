@@ -20,7 +20,8 @@ pub fn export_identities(service: &Service) -> Result<Setup, Error> {
     Ok(setup)
 }
 
-/// Returns the `may` and the `policies` of an entry whose rights are `scope`.
+/// Splits `scope` into the two fields of an entry in a setup: `may`, with the permissions, and
+/// `policies`, with the names of the policies or `None`.
 pub(crate) fn split_scope(scope: &KeyScope) -> (Vec<String>, Option<Vec<String>>) {
     let mut may = scope.entries();
     may.retain(|entry| !entry.starts_with("policy:"));
@@ -54,6 +55,16 @@ fn describe(service: &Service, identities: &Identities) -> Result<Setup, Error> 
     Ok(setup)
 }
 
+/// Returns the policies of `setup` as entries with one field, `document`, because a difference
+/// compares the fields of entries.
+fn policy_entries(setup: &Setup) -> BTreeMap<String, serde_json::Value> {
+    let mut entries = BTreeMap::new();
+    for (name, text) in &setup.policies {
+        entries.insert(name.clone(), serde_json::json!({ "document": text }));
+    }
+    entries
+}
+
 impl Plan<'_> {
     /// Plans the changes of the identities, and returns them as they will be afterwards.
     pub(crate) fn plan_identities(&mut self) -> Result<Identities, Error> {
@@ -68,22 +79,16 @@ impl Plan<'_> {
 
         let old = describe(self.service, &before)?;
         let new = describe(self.service, &after)?;
-        let documents = |setup: &Setup| -> BTreeMap<_, _> {
-            let policies = setup.policies.iter();
-            let entry = |text| serde_json::json!({ "document": text });
-            policies
-                .map(|(name, text)| (name.clone(), entry(text)))
-                .collect()
-        };
         let difference = &mut self.difference;
-        difference.add_all("policy", &documents(&old), &documents(&new));
+        difference.add_all("policy", &policy_entries(&old), &policy_entries(&new));
         difference.add_all("provider", &old.providers, &new.providers);
         difference.add_all("role", &old.roles, &new.roles);
         Ok(after)
     }
 
-    /// Writes the setup's identities into `identities`. It prunes no policy, because the keys that
-    /// name it must go first.
+    /// Writes the setup's policies, providers and roles into `identities`. When pruning, removes
+    /// the other providers and roles. [`Self::prune_policies`] removes the other policies later,
+    /// after the keys that name them are revoked.
     pub(crate) fn set_identities(&self, identities: &mut Identities) -> Result<(), Error> {
         let setup = &self.setup;
         if !setup.policies.is_empty() || !setup.providers.is_empty() {
@@ -113,14 +118,17 @@ impl Plan<'_> {
             if let Some(old) = identities.roles.get(name)
                 && !self.prunes
             {
-                entry.policies = entry.policies.or(split_scope(&old.scope).1);
+                // Without pruning, a role keeps its policies if its entry names none.
+                let (_, old_policies) = split_scope(&old.scope);
+                entry.policies = entry.policies.or(old_policies);
             }
             set_role(identities, name, &entry).map_err(|error| in_entry("role", name, error))?;
         }
         Ok(())
     }
 
-    /// Fills in the settings that the entry `provider` leaves out, from the `old` ones.
+    /// Fills in the settings that the entry `provider` leaves out, from the `old` ones. Keeps
+    /// nothing if the issuer has changed, and at most the secret when pruning.
     fn keep_settings(&self, provider: &mut Provider, old: Provider) {
         if old.issuer != provider.issuer {
             return;

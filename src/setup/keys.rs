@@ -92,7 +92,7 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Notes that `key` ends, and its links with it.
+    /// Adds the consequences of revoking or replacing `key`: its rights end, and so do its links.
     async fn plan_end_of(&mut self, key: &IssuedKey) -> Result<(), Error> {
         let links = self.service.side_effects_of_revoking(key.id).await?;
         self.consequences.extend(links);
@@ -137,7 +137,7 @@ impl Plan<'_> {
     }
 
     /// Plans to issue the key `id`, unless the `existing` key with that id already matches `entry`.
-    /// Returns whether it is issued.
+    /// Returns whether the plan issues it.
     fn plan_key(
         &mut self,
         id: &str,
@@ -154,11 +154,14 @@ impl Plan<'_> {
         if let Some(before) = before.clone() {
             entry.secret = entry.secret.or(before.secret);
             if !self.prunes {
-                // A policy or a limit may be what denies the key something.
+                // Keep the policies and the limits that the entry leaves out. They may deny
+                // something, so dropping them could widen the key's rights.
                 entry.policies = entry.policies.or(before.policies);
-                let limits = before.may.into_iter().filter(|it| it.starts_with("limit:"));
-                let left_out = Vec::from_iter(limits.filter(|it| !entry.may.contains(it)));
-                entry.may.extend(left_out);
+                for permission in before.may {
+                    if permission.starts_with("limit:") && !entry.may.contains(&permission) {
+                        entry.may.push(permission);
+                    }
+                }
                 entry.name = entry.name.or(before.name);
                 entry.until = entry.until.or(before.until);
                 entry.bytes = entry.bytes.or(before.bytes);
@@ -166,6 +169,8 @@ impl Plan<'_> {
         }
         let request = key_request(id, &entry)?;
         check_policy_names(identities, &request.scope, "It")?;
+        // Bring the entry into the form of `before`, so that the difference shows only real
+        // changes.
         (entry.may, entry.policies) = split_scope(&request.scope);
 
         // A key is exposed if an expelled node knows its secret.

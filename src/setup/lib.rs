@@ -239,8 +239,8 @@ impl<'a> Plan<'a> {
         Box::pin(Self::new_unboxed(service, author, setup, prunes))
     }
 
-    /// Catches up with the log, and then plans the settings, sites, buckets and access keys, in
-    /// that order. Later steps check their entries against the planned settings.
+    /// Catches up with the log, and then plans the settings, sites, buckets, identities and access
+    /// keys, in that order. Later steps check their entries against the planned settings.
     async fn new_unboxed(
         service: &'a Service,
         author: &Principal,
@@ -250,9 +250,11 @@ impl<'a> Plan<'a> {
         service.barriers.pass().await?;
         service.refresh_sites()?;
         let fingerprint = fingerprint_of(&setup).await?;
+        // The first form is the one to store.
+        let stored_fingerprint = service.encryption.forms_of_fingerprint(fingerprint)?[0];
         let mut plan = Self {
             service,
-            fingerprint: service.encryption.forms_of_fingerprint(fingerprint)?[0],
+            fingerprint: stored_fingerprint,
             setup,
             prunes,
             difference: Difference::default(),
@@ -281,7 +283,7 @@ impl<'a> Plan<'a> {
         self.difference.lines
     }
 
-    /// Returns what the changes expose, delete and end.
+    /// Returns what the changes expose, delete and end, sorted and without duplicates.
     pub fn consequences(&self) -> Vec<Consequence> {
         BTreeSet::from_iter(self.consequences.clone())
             .into_iter()
@@ -299,7 +301,7 @@ impl<'a> Plan<'a> {
     async fn apply_unboxed(mut self, consent: &Consent) -> Result<Vec<String>, Error> {
         let service = self.service;
         service.accept(consent, self.consequences())?;
-        // The steps have intermediate states that nobody needs to confirm.
+        // The plan is confirmed as a whole, so its single steps ask for no confirmation.
         let consent = &Consent::unasked(&consent.author);
         service
             .change_owner_settings(consent, |settings| self.change_settings(settings))
@@ -456,6 +458,7 @@ impl<'a> Plan<'a> {
         for (name, entry) in &self.setup.webhooks {
             let mut request = entry.clone();
             if self.prunes {
+                // An empty list removes the buckets, whereas `None` would keep them.
                 request.buckets.get_or_insert_default();
             }
             if request.url == HIDDEN

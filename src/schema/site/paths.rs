@@ -65,8 +65,9 @@ impl Glob {
         }
     }
 
-    /// Returns the text with which the [folded](folded_key) keys of all files begin that the
-    /// pattern matches, except a file with the name of the pattern's folder.
+    /// Returns the pattern up to its first `*`, without leading slashes. The [folded](folded_key)
+    /// key of each file that the pattern matches begins with this text. The exception is a file
+    /// with the name of the pattern's folder, such as `admin` for `/admin/*`.
     pub fn key_prefix(&self) -> &str {
         let before_star = self.pattern.split('*').next().unwrap_or_default();
         before_star.trim_start_matches('/')
