@@ -338,7 +338,8 @@ impl NodeConfig {
         Some(format!("https://{name}"))
     }
 
-    /// Returns how the node takes part in placement, if it has so many `disks`.
+    /// Returns the node's placement settings. The default repair rate grows with the number of
+    /// `disks`.
     pub(crate) fn placement(&self, disks: u64) -> PlacementConfig {
         PlacementConfig {
             copies: Some(self.copies),
@@ -347,7 +348,8 @@ impl NodeConfig {
         }
     }
 
-    /// Returns how often and how fast the scrub runs, if the node has so many `disks`.
+    /// Returns how often and how fast the scrub runs. The default rate grows with the number of
+    /// `disks`.
     pub(crate) fn scrub_pace(&self, disks: u64) -> Pace {
         Pace {
             interval: self.scrub_interval,

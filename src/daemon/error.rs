@@ -46,11 +46,11 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Returns the cause of an error that a start has met after it had opened `store`.
+    /// Replaces an error from a late step of the start by [`Self::Store`], if `store` is its cause.
+    /// Returns any other error as it is.
     ///
-    /// Any step of a start may be the first to read a damaged page of the database, or to meet a
-    /// failing disk. Whatever error that step makes of it, the operator gets the same message and
-    /// exit code as if the opening had found it.
+    /// Any step may be the first to read a damaged page of the database, or to meet a failing disk.
+    /// The operator should get the same message and exit code as if opening the store had failed.
     pub(crate) fn with_cause_in(self, store: &Store) -> Self {
         if matches!(self, Self::Unreadable(_)) || store.has_database_fault() {
             Self::Store(store.open_error(self.to_string()))

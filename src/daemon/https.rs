@@ -29,7 +29,8 @@ impl Https {
         if is_https(request) {
             return None;
         }
-        // The certificate may arrive at any moment.
+        // The response must not be reused, because a redirect replaces it once the certificate
+        // arrives.
         reuse::forbid(request);
         let name = host_name(request.head())?;
         if !certificates.is_valid(&name, super::wall()) {

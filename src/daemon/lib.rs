@@ -2,10 +2,9 @@
 //!
 //! `startup` wires the components of a node together, and `running` stops them in the right order.
 //!
-//! Besides the HTTP workers, a node starts three threads: the store's writer, the driver (the event
-//! loop of the protocol core), and one for the background jobs, such as transfers from peers. The
-//! writer starts another thread for each checkpoint, and the log and the name server each have a
-//! thread of their own.
+//! Besides the HTTP workers, `startup` starts threads for the store's writer, the driver (the event
+//! loop of the protocol core), the transfers, the background jobs, the tasks that outlive their
+//! requests, and the name server. "Threads" in `docs/architecture.md` lists all threads of a node.
 
 pub mod acme;
 mod address;

@@ -169,19 +169,21 @@ pub fn restore(
     Ok(Restored { notes, is_damaged })
 }
 
-/// Gives a new identity to a data folder whose own keys `keys` cannot open, while its node starts.
+/// Gives a new identity to a data folder whose secrets cannot be decrypted with `keys`, and moves
+/// these secrets aside. A starting node calls this when its network has replaced the secret.
 /// Returns the notes for the operator. Blocks.
 pub(crate) fn restore_without_keys(
     data: &Path,
     state_file: &StateFile,
     keys: FolderKeys,
 ) -> Result<Vec<String>, RestoreError> {
-    let draft = draft_from_copy(data, &keys, true)?;
+    let without_keys = true;
+    let draft = draft_from_copy(data, &keys, without_keys)?;
     give_new_identity(draft.restoration, draft.old_id, data, state_file, &keys)?;
     Ok(draft.notes)
 }
 
-/// Returns the keys of a new node whose folder is encrypted with `folder`.
+/// Generates the keys of a new node. `folder` has the keys with which its data folder is encrypted.
 fn new_keys(folder: &FolderKeys) -> io::Result<NewKeys> {
     Ok(NewKeys {
         folder: folder.clone(),
@@ -212,8 +214,8 @@ fn draft_from_backup(
     })
 }
 
-/// Opens the copy of a node's data folder in `data`, for `--in-place`. With `without_keys`, moves
-/// the keys aside that `keys` cannot open.
+/// Opens the copy of a node's data folder in `data`, for `--in-place`. If `keys` cannot decrypt the
+/// node's own keys, fails, or with `without_keys` moves those aside.
 fn draft_from_copy(
     data: &Path,
     keys: &FolderKeys,

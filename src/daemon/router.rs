@@ -124,7 +124,7 @@ async fn serve_api(
         )));
     }
 
-    audit::watch(request.request());
+    audit::record_if_abandoned(request.request());
     let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else {
         let response = dispatch(guards, request, next).await?;
         audit::record(&response).await;
@@ -220,7 +220,8 @@ async fn serve_owner_call(
     Ok(ServiceResponse::new(request, response))
 }
 
-/// Answers an [`OwnerCall::Job`].
+/// Answers an [`OwnerCall::Job`]: with 204 if this node is able to run the job, and otherwise with
+/// 409.
 async fn on_job(service: &Service, body: Payload) -> Result<HttpResponse, Problem> {
     let JobQuestion { job } = read_question(body).await?;
     if service.is_able_to(&job).await {
@@ -252,7 +253,7 @@ async fn serve_visitor(
     } else {
         https.redirect(request.request())
     };
-    // This comes second, so that the redirect keeps the signature in its URL.
+    // This removes the signature from the URL, so it must follow the redirect, which needs it.
     sites.receive(&mut request, name);
     let body = request.extract::<Payload>().await?;
     let (request, _) = request.into_parts();
@@ -315,8 +316,9 @@ async fn dispatch(
     http::admit(request, next).await
 }
 
-/// Returns whether a member has sent a request, or a node that may be about to join. The TLS key
-/// of a node proves neither, because anybody can make one.
+/// Returns whether a request comes from another node: from a member, or from any node if it is for
+/// the peer API, which a newcomer uses to join. A TLS key in the form of a node's is not enough,
+/// because anybody can make one.
 fn is_between_nodes(request: &HttpRequest) -> bool {
     let Some(caller) = gossip::caller_of(request) else {
         return false;

@@ -27,7 +27,8 @@ pub(crate) async fn run(arguments: RestoreArgs, download: DownloadArgs) -> i32 {
     let restore = move || daemon::restore(&arguments, Some((&folder, &manifest)), &secrets);
     let mut result = in_thread(restore).await;
     if let Ok(restored) = &mut result {
-        restored.is_damaged |= source.report_missing_files(is_local, restored.is_damaged);
+        let lacks_files = source.report_missing_files(is_local, restored.is_damaged);
+        restored.is_damaged |= lacks_files;
     }
     source.close(result.is_ok());
     report_restore(result)

@@ -25,11 +25,11 @@ pub(super) fn write(keys: &FolderKeys, file: &Path, secret: &[u8]) -> io::Result
     replace(file, &draft, &keys.encrypt(FOLDER, secret)).map(drop)
 }
 
-/// Writes those files in the data folder `data` again that are plain, or encrypted with an old
-/// secret. A file that cannot be decrypted stays as it is.
+/// Encrypts the key files in the data folder `data` with the current secret, if they are plain or
+/// encrypted with an old one. A file that cannot be decrypted stays as it is.
 pub(crate) fn encrypt_again(keys: &FolderKeys, data: &Path) -> io::Result<()> {
-    for authority in entries(&data.join(FOLDER))? {
-        for file in entries(&authority)? {
+    for authority in list_without_drafts(&data.join(FOLDER))? {
+        for file in list_without_drafts(&authority)? {
             let stored = fs::read(&file)?;
             if !keys.is_current(&stored)
                 && let Ok(secret) = keys.decrypt(FOLDER, &stored)
@@ -41,8 +41,9 @@ pub(crate) fn encrypt_again(keys: &FolderKeys, data: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Lists a folder, which may be missing, without the drafts in it.
-fn entries(folder: &Path) -> io::Result<Vec<PathBuf>> {
+/// Returns the paths in `folder`, except the unfinished files of `write`. A missing folder has
+/// none.
+fn list_without_drafts(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
     if folder.is_dir() {
         for entry in fs::read_dir(folder)? {

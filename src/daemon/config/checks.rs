@@ -54,7 +54,8 @@ impl NodeConfig {
                     .into(),
             ));
         }
-        // Whether an open node is exposed to other machines is judged by `--listen` alone.
+        // The warnings about an exposed open node look only at `--listen`, and would miss this
+        // address.
         if self.also_listen.is_some() && !self.locks() {
             return Err(ConfigError(
                 "--also-listen needs a locked node: give the node a root key".into(),
@@ -71,7 +72,8 @@ impl NodeConfig {
                     .into(),
             ));
         }
-        // A guest's secret cannot admit it, until an invitation has certified its key.
+        // A guest may have both: its own secret admits nodes only after an invitation has certified
+        // the guest's key.
         let invites_guest = matches!(&self.join, Some(Ok(invitation))
             if invitation.owner() != OwnerId::FOUNDER);
         if self.secrets.is_some() && self.join.is_some() && !invites_guest {

@@ -11,6 +11,7 @@ const MARKER: &str = ".minio.sys";
 /// Fails if the data folder or a disk is a volume of MinIO, or a folder at the top of one.
 pub(super) fn refuse(config: &NodeConfig) -> Result<(), ConfigError> {
     let disks = config.disks.iter().map(|disk| &disk.path);
+    // The first two ancestors of a folder are the folder itself and its parent.
     let volume = config
         .data
         .iter()

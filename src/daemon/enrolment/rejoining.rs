@@ -29,10 +29,14 @@ impl Opening<'_> {
             return Err(error.into());
         };
         let keys = config.folder_keys();
-        let is_outdated = folder.replaced.is_some_and(|key| keys.contains(key));
-        if is_outdated
-            || config.peers.is_empty()
-            || !self.is_secret_of(folder.network, &secrets.current).await
+        // The folder has moved on from the configured secret, so the configuration is outdated.
+        let has_replaced_secret = folder.replaced.is_some_and(|key| keys.contains(key));
+        if has_replaced_secret || config.peers.is_empty() {
+            return Err(error.into());
+        }
+        if !self
+            .peers_confirm_secret(folder.network, &secrets.current)
+            .await
         {
             return Err(error.into());
         }
@@ -52,8 +56,9 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Returns whether a peer proves that it is a member of `network` under `secret`.
-    async fn is_secret_of(&self, network: NetworkId, secret: &NetworkSecret) -> bool {
+    /// Greets the peers for up to [`ROUNDS`] rounds. Returns whether one of them proves that it has
+    /// `secret`, and is a member of `network`.
+    async fn peers_confirm_secret(&self, network: NetworkId, secret: &NetworkSecret) -> bool {
         let (_, greeter, credential) = new_greeter(self.fresh_key, &self.config.cluster, secret);
         for _ in 0..ROUNDS {
             let mut answers = greet_all(&self.config.peers, &greeter, &credential).await;

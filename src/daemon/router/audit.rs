@@ -9,17 +9,20 @@ use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::audit::{AuditEntry, Section};
 use percent_encoding::percent_decode_str;
 
-/// Makes sure that a change is recorded even if its client leaves, which drops its handler.
-pub(super) fn watch(request: &HttpRequest) {
-    let service = request.app_data::<Data<Service>>();
-    let Some(service) = service.filter(|_| !request.method().is_safe()).cloned() else {
+/// Registers a callback that records a write as "undecided" if its client leaves. The server then
+/// drops the handler, so [`record`] never runs. Requests without a valid key are not recorded.
+pub(super) fn record_if_abandoned(request: &HttpRequest) {
+    if request.method().is_safe() {
+        return;
+    }
+    let Some(service) = request.app_data::<Data<Service>>().cloned() else {
         return;
     };
     let method = request.method().clone();
     let path = loggable_path(request).to_owned();
     let report = move |details: &Details| {
-        if details.key_and_address().0.is_some() {
-            let entry = entry_for(details, method.as_str(), &path, "undecided");
+        if has_valid_key(details) {
+            let entry = build_entry(details, method.as_str(), &path, "undecided");
             service.record_abandoned(entry);
         }
     };
@@ -30,16 +33,19 @@ pub(super) fn watch(request: &HttpRequest) {
 
 /// Records the request of `response` if it is marked, before the client gets the response.
 pub(super) async fn record(response: &ServiceResponse) {
-    if let Some((section, entry)) = judge(response)
+    if let Some((section, entry)) = take_entry(response)
         && let Some(service) = response.request().app_data::<Data<Service>>()
     {
         Box::pin(service.record(section, entry)).await;
     }
 }
 
-/// Returns the entry of a request, unless it is not marked. The refusals of strangers are left out
-/// too, because they could push out everything else.
-fn judge(response: &ServiceResponse) -> Option<(Section, AuditEntry)> {
+/// Returns the audit entry for a request that has its response, with the section of the trail for
+/// it. Cancels the callback of [`record_if_abandoned`].
+///
+/// Returns `None` if the request is not marked, or has failed without a valid key. Anybody can send
+/// such requests, so they could push all other entries out of the trail.
+fn take_entry(response: &ServiceResponse) -> Option<(Section, AuditEntry)> {
     let request = response.request();
     let mut extensions = request.extensions_mut();
     let details: &mut Details = extensions.get_mut()?;
@@ -47,20 +53,26 @@ fn judge(response: &ServiceResponse) -> Option<(Section, AuditEntry)> {
     let action = details.action?;
 
     let status = response.status();
-    let result = match status {
-        _ if status.is_success() || status.is_redirection() => "done",
-        _ if details.key_and_address().0.is_none() => return None,
-        StatusCode::GATEWAY_TIMEOUT => "undecided",
-        _ => status.as_str(),
+    let has_succeeded = status.is_success() || status.is_redirection();
+    if !has_succeeded && !has_valid_key(details) {
+        return None;
+    }
+    let result = if has_succeeded {
+        "done"
+    } else if status == StatusCode::GATEWAY_TIMEOUT {
+        "undecided"
+    } else {
+        status.as_str()
     };
-    // A request with several steps may have failed after some of them.
+    // A failed request that has consequences has completed some of its steps, and counts as a
+    // change.
     let is_refused = status.is_client_error() && details.consequences.is_empty();
     let section = if action == Action::Routine || is_refused {
         Section::Routine
     } else {
         Section::Changes
     };
-    let entry = entry_for(
+    let entry = build_entry(
         details,
         request.method().as_str(),
         loggable_path(request),
@@ -69,7 +81,13 @@ fn judge(response: &ServiceResponse) -> Option<(Section, AuditEntry)> {
     Some((section, entry))
 }
 
-fn entry_for(details: &Details, method: &str, path: &str, result: &str) -> AuditEntry {
+fn has_valid_key(details: &Details) -> bool {
+    let (key, _) = details.key_and_address();
+    key.is_some()
+}
+
+/// Builds an audit entry from what the handlers have noted in `details`.
+fn build_entry(details: &Details, method: &str, path: &str, result: &str) -> AuditEntry {
     let (key, address) = details.key_and_address();
     // The subject of a link is the path of its URL.
     let subject = details.subject.as_deref().unwrap_or_default();
