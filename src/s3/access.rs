@@ -315,10 +315,11 @@ impl Call {
     ) -> Result<Exposure, ApiError> {
         // Only a few operations can work without an access key, and none with a wrong one.
         let supported = Operation::named(operation);
-        let is_for_strangers = supported
-            .as_ref()
-            .is_some_and(|it| it.action.is_for_strangers());
-        if !is_for_strangers || self.principal.is_rejected() {
+        let needs_key = match &supported {
+            Some(known) => !known.action.is_for_strangers(),
+            None => true,
+        };
+        if needs_key || self.principal.is_rejected() {
             self.principal
                 .require_key()
                 .map_err(|denial| access_error(denial.into()))?;

@@ -184,7 +184,8 @@ async fn run_s3s(access: &AccessCheck, hooks: Hooks) -> Result<Response, ApiErro
     apply_substitute(response)
 }
 
-/// Lets `s3s` verify the signature of a request whose `body` has been read, and nothing else.
+/// Has `s3s` verify the signature of an STS request whose `body` has been read, without running an
+/// operation. Converts a refusal into the error that STS has for it.
 pub(crate) async fn verify_signature(
     access: &Rc<AccessCheck>,
     body: Bytes,

@@ -82,7 +82,8 @@ impl Call {
         }
     }
 
-    /// Returns who has begun a multipart upload. As in S3, an account stands for its own keys.
+    /// Returns the initiator to list for a multipart upload. That is always the owner, whichever of
+    /// its keys has begun the upload.
     pub(super) fn initiator(&self) -> dto::Initiator {
         let dto::Owner { display_name, id } = self.owner();
         dto::Initiator { display_name, id }
@@ -213,7 +214,7 @@ pub(super) async fn create_bucket(
     let is_public = call.acl_of_new_object(&defaults)? == Some(Acl::PublicRead);
     let has_locks = input.object_lock_enabled_for_bucket == Some(true);
     let tags = tags::of_new_bucket(call)?;
-    // Setting any of these later would need these actions too.
+    // Each initial setting needs the right that a later change of it would need.
     for (is_needed, action) in [
         (is_public, Action::PutBucketAcl),
         (has_locks, Action::PutBucketObjectLockConfiguration),
@@ -231,6 +232,7 @@ pub(super) async fn create_bucket(
         config.lock = has_locks.then(LockSettings::default);
         config.tags = tags.clone().unwrap_or_default();
     };
+    // A request for a bucket that exists changes no settings.
     if call.service.buckets.bucket(name)?.is_none() {
         call.audit_settings(name);
     }
@@ -292,7 +294,9 @@ pub(super) async fn delete_bucket(
 ) -> OperationResult<dto::DeleteBucketOutput> {
     call.audit_settings(&input.bucket);
     let consent = Consent::unasked(&call.principal);
-    let result = Box::pin(call.service.remove_bucket(&consent, &input.bucket, false)).await;
+    let is_dry_run = false;
+    let name = &input.bucket;
+    let result = Box::pin(call.service.remove_bucket(&consent, name, is_dry_run)).await;
     call.note_consequences(&consent);
     result?;
     Ok(empty())

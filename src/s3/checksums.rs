@@ -287,6 +287,8 @@ impl<'a> BodyVerifier<'a> {
         Self::admit(call, declared_length, None, default_algorithm).await
     }
 
+    /// Waits until the node admits the upload, and starts its hashers. `declared_sha256` is the
+    /// digest that the request declares for the body, if that is to be verified.
     async fn admit(
         call: &'a Call,
         declared_length: Option<u64>,
@@ -383,10 +385,11 @@ impl<'a> BodyVerifier<'a> {
 
         let hashers = poll_fn(|context| self.hashers.poll_finish(context)).await;
         let (digests, sha256) = hashers.map_err(Error::internal)?.finish();
-        if let Some(declared) = self.declared_sha256
-            && sha256.is_none_or(|sha256| Sha256Digest(sha256).to_string() != declared)
-        {
-            return Err(bad_digest(CONTENT_SHA256));
+        if let Some(declared) = self.declared_sha256 {
+            let actual = sha256.map(|sha256| Sha256Digest(sha256).to_string());
+            if actual.as_deref() != Some(declared) {
+                return Err(bad_digest(CONTENT_SHA256));
+            }
         }
 
         let request = &self.call.request;

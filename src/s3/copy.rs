@@ -99,9 +99,10 @@ pub(super) async fn copy_object(
     }
 
     let is_onto_itself = source.blob == call.service.buckets.id(&input.bucket, &input.key);
+    // Encrypting an object, or giving it the current key, is a change too.
     let is_change = replaces_headers
         || asks_for_change(request, &input.copy_source)
-        || !can_share(call, &source.payload, &metadata.for_source(&source.payload))?;
+        || !can_share_blocks(call, &source.payload, &metadata.for_source(&source.payload))?;
     if is_onto_itself && !is_change {
         let error = api_error!(
             InvalidRequest,
@@ -127,8 +128,9 @@ fn asks_for_change(request: &Request, source: &dto::CopySource) -> bool {
         || encryption::is_requested(request)
 }
 
-/// Returns whether the blocks of `source` have the encryption and the key that `new` must have.
-fn can_share(call: &Call, source: &Payload, new: &NewObject) -> Result<bool, Error> {
+/// Returns whether the copy `new` can refer to the blocks of `source`. It can if they have the
+/// encryption and the key that an upload of `new` would get.
+fn can_share_blocks(call: &Call, source: &Payload, new: &NewObject) -> Result<bool, Error> {
     let plan = new.plan(call)?;
     Ok(plan.is_encrypted() == source.is_encrypted() && plan.accepts(&source.extent()))
 }
@@ -169,7 +171,7 @@ async fn copy_by_reference(
         .meter(&call.principal, Some(payload.size), demand)
         .await?;
     if needs_new_checksum(&call.request, new.object.checksum.as_ref())?
-        || !can_share(call, payload, &new)?
+        || !can_share_blocks(call, payload, &new)?
     {
         return Ok(None);
     }

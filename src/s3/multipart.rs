@@ -196,17 +196,17 @@ pub(super) async fn upload_part_copy(
 
     let range = range_of(&source.payload)?;
     let encryption = &call.service.encryption;
-    let headers = confirmation(
-        encryption
-            .plan_part(&upload, Some(&source.payload))?
-            .is_encrypted(),
-    );
+    let is_encrypted = encryption
+        .plan_part(&upload, Some(&source.payload))?
+        .is_encrypted();
+    let headers = confirmation(is_encrypted);
     let digests = match copy_part_by_reference(call, &upload, number, &source, range).await? {
         Some(digests) => digests,
         None => {
             let source = copy::open_source(call, source, range_of).await?;
             let verifier =
                 BodyVerifier::new(call, Some(source.length), algorithm_of(&upload)).await?;
+            // Plan again, because `open_source` may have found a newer version.
             let plan = encryption.plan_part(&upload, Some(&source.payload))?;
             store_part(call, &upload, number, plan, verifier, source.chunks).await?
         }

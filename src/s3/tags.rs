@@ -139,6 +139,7 @@ pub(super) async fn get_object_tagging(
     set_version_id(&mut headers, &config, object.version_id());
     let output = dto::GetObjectTaggingOutput {
         tag_set: tag_set(object.tags.0),
+        // `s3s` would only turn this into the header that `set_version_id` has set above.
         version_id: None,
     };
     Ok(S3Response::with_headers(output, headers))

@@ -37,8 +37,9 @@ const PRESIGNED_V2: [&str; 5] = [
 
 /// Returns whether an S3 client has sent the request, or a browser that is about to send one.
 pub fn is_s3(request: &HttpRequest) -> bool {
-    // SDKs send their usual headers to the container endpoint too.
-    (has_s3_marks(request) && request.path() != "/-/credentials")
+    // `/-/credentials` belongs to the native API, although SDKs send their S3 headers there too.
+    let is_marked = has_s3_marks(request) && request.path() != "/-/credentials";
+    is_marked
         || is_for_sts(request)
         || bucket_in_host(request).is_some()
         || bucket_of_form(request).is_some()

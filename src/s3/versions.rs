@@ -79,8 +79,9 @@ impl Call {
         // The edit treats a delete marker like a missing version, but S3 has another error for it.
         let marker = match (&result, version) {
             (Err(Error::UnknownVersion), Some(id)) => {
-                let found = self.service.find_version(&bucket.name, key, id)?;
-                found.is_none().then_some(id)
+                // `find_version` returns `None` for a marker, and fails for a missing version.
+                let is_marker = self.service.find_version(&bucket.name, key, id)?.is_none();
+                is_marker.then_some(id)
             }
             (Err(Error::UnknownBlob | Error::Deleted(_)), None) => {
                 self.service.buckets.latest_marker(&bucket.name, key)?
@@ -241,8 +242,7 @@ impl Call {
     }
 }
 
-/// Names the version that a request has read or annotated, unless its bucket has never had
-/// versioning.
+/// Adds the header `x-amz-version-id`, unless the bucket has never had versioning.
 pub(super) fn set_version_id(headers: &mut HeaderMap, config: &BucketConfig, id: ObjectVersionId) {
     if config.versioning.is_some() {
         set_header(headers, "x-amz-version-id", &id.to_string());

@@ -251,6 +251,7 @@ pub(super) async fn put_object(
 ) -> OperationResult<dto::PutObjectOutput> {
     let new = new_object(call, &input.bucket, &input.key).await?;
     if call.dry_run.is_some() {
+        // This fails if the object must be encrypted, and cannot be.
         new.plan(call)?;
         return Ok(S3Response::new(dto::PutObjectOutput::default()));
     }

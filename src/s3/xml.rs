@@ -61,6 +61,7 @@ pub(super) async fn receive(request: &Request, operation: &str) -> Result<Option
 
 /// Reserves memory for the body and reads all of it. Fails if it is longer than [`MAX_XML`].
 async fn read(request: &Request) -> Result<Bytes, ApiError> {
+    // The limit is one more than allowed, so that a declared length above `MAX_XML` shows.
     let length = most_bytes(&request.http, MAX_XML + 1);
     let is_declared = request.header("content-length").is_some();
     if is_declared && length > MAX_XML {

@@ -36,9 +36,10 @@ pub(crate) fn client_address(request: &Request) -> IpAddr {
     client(request).address
 }
 
-/// Returns what is known about the connection of the client that has sent `request`.
+/// Returns the address and the transport of the client that has sent `request`: as a forwarding
+/// node reports them, or else as this node sees them.
 fn client(request: &Request) -> Circumstances {
-    forwarded_client(request).unwrap_or_else(|| own_client(request))
+    forwarded_client(request).unwrap_or_else(|| direct_client(request))
 }
 
 /// Returns the value of [`FORWARDED_CLIENT`] for a request that this node passes on.
@@ -48,12 +49,12 @@ pub(crate) fn describe_client(request: &Request) -> String {
         is_secure,
         may_be_rebound,
         ..
-    } = own_client(request);
+    } = direct_client(request);
     format!("{address} {is_secure} {may_be_rebound}")
 }
 
-/// Returns what this node knows about the connection of its client.
-fn own_client(request: &Request) -> Circumstances {
+/// Returns the address and the transport of the connection on which `request` has arrived.
+fn direct_client(request: &Request) -> Circumstances {
     let http = &request.http;
     let may_be_rebound = http.extensions().contains::<UndeclaredName>();
     Circumstances {
@@ -62,14 +63,19 @@ fn own_client(request: &Request) -> Circumstances {
     }
 }
 
-/// Returns the client of the node that has forwarded `request`, if that is a trusted member.
+/// Parses the header that [`describe_client`] has written at a forwarding node. Returns `None` if
+/// it is absent or malformed, or if the caller is not a trusted member.
 fn forwarded_client(request: &Request) -> Option<Circumstances> {
     let caller = caller_of(&request.http)?;
     if !matches!(request.service.trusts(caller), Ok(Some(true))) {
         return None;
     }
     let mut words = request.header(FORWARDED_CLIENT)?.split(' ');
-    let mut client = Circumstances::new(words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    client.may_be_rebound = words.next()?.parse().ok()?;
-    Some(client)
+    let address = words.next()?.parse().ok()?;
+    let is_secure = words.next()?.parse().ok()?;
+    let may_be_rebound = words.next()?.parse().ok()?;
+    Some(Circumstances {
+        may_be_rebound,
+        ..Circumstances::new(address, is_secure)
+    })
 }

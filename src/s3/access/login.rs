@@ -83,14 +83,18 @@ impl AccessCheck {
         }
     }
 
-    /// Returns the session token of a temporary key, from a header, a presigned URL or a form.
+    /// Returns the session token of a temporary key: from a form, or else from the query of a
+    /// presigned URL, or else from a header.
     fn session_token(&self) -> Option<&str> {
-        let mut parameters = self.request.parameters.iter();
-        let in_query = parameters.find(|(name, _)| name.eq_ignore_ascii_case(SESSION_TOKEN));
-        let token = self.form_token.get().or(in_query.map(|(_, value)| value));
-        token
-            .map(String::as_str)
-            .or(self.request.header(SESSION_TOKEN))
+        if let Some(token) = self.form_token.get() {
+            return Some(token.as_str());
+        }
+        for (name, value) in &self.request.parameters {
+            if name.eq_ignore_ascii_case(SESSION_TOKEN) {
+                return Some(value.as_str());
+            }
+        }
+        self.request.header(SESSION_TOKEN)
     }
 
     /// Identifies the sender of a request whose signature is right or absent.

@@ -121,11 +121,15 @@ pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
     Err(ApiError::wrong_signature())
 }
 
-/// Returns the session token in a presigned URL. Its signature covers it as if it were a header.
+/// Returns the session token in the query of a presigned SigV2 URL, unless the request also has it
+/// as a header. The signature covers this parameter as if it were a header.
 pub(crate) fn token_in_url(request: &Request) -> Option<&str> {
     let is_presigned = request.parameter("Signature").is_some();
-    let token = request.parameter(SESSION_TOKEN);
-    token.filter(|_| is_presigned && request.header(SESSION_TOKEN).is_none())
+    if is_presigned && request.header(SESSION_TOKEN).is_none() {
+        request.parameter(SESSION_TOKEN)
+    } else {
+        None
+    }
 }
 
 /// Computes the SigV2 signature of a text. It is returned as a [`Secret`], which can only be
@@ -150,13 +154,16 @@ fn string_to_sign(request: &Request, time: &str, path: &str) -> String {
     ];
 
     let headers = request.http.headers();
+    // A session token in the URL is signed as one more header.
     let token = token_in_url(request);
-    let names: BTreeSet<&str> = headers
+    let mut names: BTreeSet<&str> = headers
         .keys()
         .map(HeaderName::as_str)
         .filter(|name| name.starts_with("x-amz-"))
-        .chain(token.and(Some(SESSION_TOKEN)))
         .collect();
+    if token.is_some() {
+        names.insert(SESSION_TOKEN);
+    }
     for name in names {
         let values: Vec<&str> = headers
             .get_all(name)

@@ -55,6 +55,7 @@ pub(crate) async fn answer(access: &Rc<AccessCheck>) -> Result<HttpResponse, Api
     let action = parameters.get("Action").unwrap_or_default();
     let result = match action {
         "AssumeRoleWithWebIdentity" => {
+            // This request has no signature, so only its origin and its host name are checked.
             access.log_in(Credential::Absent, action)?;
             assume_role_with_web_identity(request, &parameters).await?
         }
@@ -99,6 +100,8 @@ pub(crate) fn refuse(error: &ApiError) -> HttpResponse {
     respond(status, xml)
 }
 
+/// Issues a temporary key with at most the rights of the caller's own key, and returns the XML of
+/// the result. `RoleArn` has no effect.
 async fn assume_role(
     access: &AccessCheck,
     principal: &Principal,
@@ -109,6 +112,7 @@ async fn assume_role(
     if !service.accepts_secrets_from(Transport::of(&request.http).plain_from) {
         return Err(Denial::Plain.into());
     }
+    // Mark the request first, so that a refusal is recorded too.
     audit(request, None);
     let key = service
         .assume_own_rights(principal, access.key_id(), parameters.terms()?)
@@ -118,9 +122,10 @@ async fn assume_role(
     let name = service
         .public_id_of(&principal.identity)
         .unwrap_or_default();
-    Ok(credentials(&key) + &assumed_user(&key, &format!("user/{name}")))
+    Ok(credentials_xml(&key) + &assumed_user_xml(&key, &format!("user/{name}")))
 }
 
+/// Trades an identity token for a temporary key, and returns the XML of the result.
 async fn assume_role_with_web_identity(
     request: &Request,
     parameters: &Parameters,
@@ -137,15 +142,17 @@ async fn assume_role_with_web_identity(
     let roles = Vec::from_iter(subject.roles.into_keys()).join(",");
     let name = subject.name.escape_debug().to_string();
     audit(request, Some(format!("{} for {name} as {roles}", key.id)));
+    // The name is `PROVIDER:SUBJECT`.
     let (_, subject) = name.split_once(':').unwrap_or_default();
     Ok(format!(
         "{}{}<SubjectFromWebIdentityToken>{}</SubjectFromWebIdentityToken>",
-        credentials(&key),
-        assumed_user(&key, &format!("assumed-role/{roles}/{name}")),
+        credentials_xml(&key),
+        assumed_user_xml(&key, &format!("assumed-role/{roles}/{name}")),
         Text(subject)
     ))
 }
 
+/// Returns the XML of the result of `GetCallerIdentity`.
 fn caller_identity(request: &Request, principal: &Principal) -> String {
     let name = request.service.public_id_of(&principal.identity);
     let name = name.unwrap_or_default();
@@ -171,6 +178,8 @@ async fn authenticate(
 ) -> Result<Principal, ApiError> {
     let request = &access.request;
     let digest = Sha256Digest(Sha256::digest(&body).into()).to_string();
+    // Without this header, `s3s` hashes the body itself. With it, the signature covers only the
+    // header, which must therefore match.
     let covers_body = request
         .header("x-amz-content-sha256")
         .is_none_or(|signed| signed == digest || body.is_empty());
@@ -193,6 +202,7 @@ async fn read_body(request: &Request) -> Result<Bytes, ApiError> {
 }
 
 impl Parameters {
+    /// Collects the parameters in the query and in the form `body`. Fails if one is repeated.
     fn parse(request: &Request, body: &[u8]) -> Result<Self, ApiError> {
         let in_query = request.parameters.iter().cloned();
         let mut parameters = BTreeMap::new();
@@ -210,7 +220,8 @@ impl Parameters {
         value.filter(|value| !value.is_empty())
     }
 
-    /// Returns what the client asks of its key. Fails if it asks for anything else.
+    /// Returns the duration and the policy that the client asks for its key. Fails if the request
+    /// has an unsupported parameter.
     fn terms(&self) -> Result<TemporaryRequest<'_>, ApiError> {
         for (name, value) in &self.0 {
             if !PARAMETERS.contains(&name.as_str()) && !value.is_empty() {
@@ -222,7 +233,8 @@ impl Parameters {
         let seconds = self.get("DurationSeconds").map(str::parse).transpose();
         Ok(TemporaryRequest {
             seconds: seconds.map_err(|_| invalid("DurationSeconds must be a number."))?,
-            // An empty policy is refused, because it may be meant to allow nothing.
+            // `Self::get` would drop an empty policy, which may be meant to allow nothing. It is
+            // passed on, so that the service refuses it.
             policy: self.0.get("Policy").map(String::as_str),
         })
     }
@@ -238,7 +250,7 @@ fn role_in(arn: &str) -> Result<&str, ApiError> {
     }
 }
 
-fn credentials(key: &TemporaryKey) -> String {
+fn credentials_xml(key: &TemporaryKey) -> String {
     format!(
         "<Credentials><AccessKeyId>{}</AccessKeyId><SecretAccessKey>{}</SecretAccessKey>\
          <SessionToken>{}</SessionToken><Expiration>{}</Expiration></Credentials>",
@@ -249,7 +261,7 @@ fn credentials(key: &TemporaryKey) -> String {
     )
 }
 
-fn assumed_user(key: &TemporaryKey, path: &str) -> String {
+fn assumed_user_xml(key: &TemporaryKey, path: &str) -> String {
     format!(
         "<AssumedRoleUser><Arn>arn:aws:sts::{ACCOUNT}:{}</Arn><AssumedRoleId>{}</AssumedRoleId>\
          </AssumedRoleUser>",
@@ -258,7 +270,7 @@ fn assumed_user(key: &TemporaryKey, path: &str) -> String {
     )
 }
 
-/// Marks the request for the audit log, with the key that it has got.
+/// Marks the request for the audit log. `issued` describes the new key, once there is one.
 fn audit(request: &Request, issued: Option<String>) {
     note(&request.http, |details| {
         details.action = Some(Action::Routine);

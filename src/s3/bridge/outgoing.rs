@@ -25,7 +25,8 @@ pub(super) fn convert(
 ) -> HttpResponse {
     let error_code = code_in(&response);
     let (mut head, body) = response.into_parts();
-    // `s3s` ignores the status of an operation, and has none but 200 for a `HEAD`.
+    // A response with a range needs 206. `s3s` ignores the status that an operation sets, and
+    // always answers a `HEAD` with 200.
     if head.status.is_success() && head.headers.contains_key("content-range") {
         head.status = http1::StatusCode::PARTIAL_CONTENT;
     }

@@ -88,8 +88,10 @@ impl Cors {
     }
 
     /// Replaces the CORS headers of a response with those of the rule. If no rule allows the
-    /// request, it only removes them, and leaves a refusal as it is. That must look the same
-    /// whether or not the bucket exists.
+    /// request, only removes them.
+    ///
+    /// A 401 or 403 that no rule allows is left unchanged, so that it does not reveal whether the
+    /// bucket exists.
     pub fn apply(self, response: &mut HttpResponse) {
         const VARY: &str = "Origin, Access-Control-Request-Headers, Access-Control-Request-Method";
 

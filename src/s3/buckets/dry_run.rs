@@ -20,8 +20,8 @@ use crate::request::Call;
 use crate::response::{OperationResult, set_header};
 
 impl Call {
-    /// Returns the bucket as the dry run with this `header` assumes it. Fails unless the client is
-    /// an admin of that bucket.
+    /// Returns the bucket `name` for a dry run: the stored one or a new one, with the settings in
+    /// `header` applied. Fails unless the client is an admin of that bucket.
     pub(crate) async fn admit_dry_run(&self, header: &str, name: &str) -> Result<Bucket, ApiError> {
         let service = &self.service;
         service.authorize_private(&self.principal, Action::Admin, Resource::Bucket(name))?;

@@ -55,7 +55,7 @@ const TABLE: &[(&str, Parameters)] = &[
         &[DRY_RUN, &[query("publicAccessBlock")]],
     ),
     ("GetBucketPolicy", &[&[query("policy")]]),
-    // No policy takes a right away from a key.
+    // No policy can lock the owner out, because the root key and the admin key are exempt from it.
     (
         "PutBucketPolicy",
         &[

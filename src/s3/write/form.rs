@@ -53,7 +53,8 @@ pub(crate) async fn post_object(
 ) -> Result<HttpResponse, ApiError> {
     let request = &access.request;
     access.begin_form(bucket);
-    // Anybody can send fields. Once they are authorized, the limit on uploads applies.
+    // The fields are read before the sender is known, so reserve memory for them. Once the form is
+    // authorized, the limit on uploads takes over.
     let memory = request.reserve(FORM_MEMORY)?;
     let mut form = Multipart::new(request.http.headers(), request.body.clone());
     let (mut fields, file) = read_fields(&mut form).await?;
