@@ -20,7 +20,7 @@ pub(crate) struct Batches<T>(BTreeMap<NodeId, Batch<T>>);
 #[derive(Debug)]
 struct Batch<T> {
     items: Vec<T>,
-    /// When the next call may leave.
+    /// When the next call may leave. `Instant(0)` means at once.
     send_at: Instant,
 }
 
@@ -49,8 +49,11 @@ impl<T> Batches<T> {
 
     /// Takes the items whose calls are due, with their nodes.
     pub(crate) fn take_due(&mut self, now: Instant) -> Vec<(NodeId, Vec<T>)> {
-        self.0
-            .retain(|_, batch| !batch.items.is_empty() || now < batch.send_at);
+        // An empty batch is kept only to delay the next call, until its `send_at`.
+        self.0.retain(|_, batch| {
+            let has_items = !batch.items.is_empty();
+            has_items || now < batch.send_at
+        });
         let mut due = Vec::new();
         for (node, batch) in &mut self.0 {
             if batch.send_at <= now {

@@ -522,15 +522,20 @@ impl Writes {
         refusals.iter().all(Option::is_none)
     }
 
-    /// Handles the end of an [`Output::Store`]. Returns false if `transfer` was something else.
+    /// Handles the end of an [`Output::Store`]. Returns false, and does nothing, if `transfer` is
+    /// not the id of such an output.
     pub(crate) fn on_stored(&mut self, me: NodeId, transfer: TransferId, is_stored: bool) -> bool {
         self.requester.on_stored(me, transfer, is_stored)
     }
 
+    /// Notes that a member was seen in this node's present log. The pins of earlier logs wait for
+    /// that.
     pub(crate) fn on_follower(&mut self, member: NodeId, now: Instant) {
         self.pins.on_follower(member, now);
     }
 
+    /// Notes that this node has every record that a member had a moment ago. The pins of earlier
+    /// logs wait for that.
     pub(crate) fn on_reconciled(&mut self, member: NodeId) {
         self.pins.on_reconciled(member);
     }

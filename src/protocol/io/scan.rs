@@ -54,11 +54,13 @@ impl Scan {
         Ok(cells)
     }
 
+    /// Computes the sketch of one partition, whose items it reads page by page.
     fn sketch_of(&self, partition: u8, store: &impl Store) -> Result<Sketch, StoreError> {
         let mut sketch = Sketch::new(self.hasher.clone(), self.length);
         let mut cursor = Some(first_key(KeyHash::first_of(partition)));
         while let Some(start) = cursor {
             let page = store.items(start, SCAN_PAGE)?;
+            // Only a full page can be followed by another one.
             cursor = page.get(SCAN_PAGE - 1).and_then(|(key, _)| next_key(*key));
             for (_, item) in page {
                 if item.key.partition() != partition {

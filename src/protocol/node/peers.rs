@@ -187,8 +187,9 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Starts the scan that answers a request for sketches of partitions. Returns a response only
-    /// if it refuses.
+    /// Starts the scan for a peer's request for sketches of partitions, and returns `None`;
+    /// [`Self::on_scanned`] sends the answer later. Returns a refusal if too many scans are under
+    /// way.
     fn on_sketches(
         &mut self,
         call: PeerCall,

@@ -692,8 +692,11 @@ impl<S: Store> Node<S> {
                         // The queue tries the last candidate first: the peer, and then the
                         // version's writer.
                         let candidates = [version.writer, from];
-                        let may_be_pushed = version.content.blocks().nth(1).is_none()
-                            && matches!(via, Via::Rumor | Via::Shown | Via::Given);
+                        // Only the single block of a write is pushed. If this node had to ask for
+                        // the record, the push is long over.
+                        let is_only_block = version.content.blocks().nth(1).is_none();
+                        let is_unrequested = matches!(via, Via::Rumor | Via::Shown | Via::Given);
+                        let may_be_pushed = is_only_block && is_unrequested;
                         self.want_block(now, Missing::new(block, key), candidates, may_be_pushed);
                     }
                 }
@@ -702,7 +705,8 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Queues the fetch of a block from `holders`, after a moment if it `may_be_pushed`.
+    /// Queues the fetch of a block from `holders`. If the block `may_be_pushed`, the fetch may
+    /// first wait a moment for that push.
     fn want_block(
         &mut self,
         now: Now,

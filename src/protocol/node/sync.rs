@@ -193,12 +193,14 @@ impl<S: Store> Node<S> {
             self.notice_backlog(peer, root);
         }
         self.check_reachability(now, peer, theirs.unreached, out);
-        // The answer has the head of the peer's log only if that differs from this node's. A
-        // reconciliation under way may have begun before the peer joined this log.
+        // Tell the pins if the peer is in this node's log. Its answer has the head of its log only
+        // if that differs from this node's.
         let founding = self.log.founding();
         let is_same_log = theirs
             .log
             .is_none_or(|head| Some(head.founding) == founding);
+        // The pins then wait for the end of a reconciliation with the peer. One that is under way
+        // must not count, because it may have begun before the peer joined this log.
         if is_same_log && self.sync.reconciling_with() != Some(peer) {
             self.writes.on_follower(peer, now.instant);
         }

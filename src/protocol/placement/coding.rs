@@ -211,8 +211,9 @@ impl Placement {
         }
     }
 
-    /// Returns whether a block that is safe as whole copies should wait for one of its `replicas`,
-    /// which has not answered.
+    /// Returns whether to postpone the shards of a block, because one of its `replicas` has not
+    /// answered. Only a block with several whole copies waits, and for at most
+    /// [`ROUNDS_FOR_SILENT`] rounds.
     fn awaits_silent_replica(
         &self,
         me: NodeId,
@@ -226,8 +227,8 @@ impl Placement {
             && replicas.iter().any(|id| *id != me && count.is_silent(*id))
     }
 
-    /// Returns whether a lack of room keeps a block from getting the shards of `code`, or its whole
-    /// copies if that is `None`.
+    /// Returns whether a block gets fewer pieces than it would if every node had room. The pieces
+    /// are the shards of `code`, or whole copies if that is `None`.
     pub(super) fn lacks_room(&self, block: Block, code: Option<Code>, holdings: &Holdings) -> bool {
         let ranking = Ranking::new(block.hash, &self.candidates);
         if let Some(code) = code {
@@ -244,7 +245,8 @@ impl Placement {
         let with_room = ranking.replicas(copies, |node| {
             node.offer.fits(block.size) || holdings.has(node.id, Piece::Whole)
         });
-        with_room.len() < ranking.replicas(copies, |_| true).len()
+        let regardless_of_room = ranking.replicas(copies, |_| true);
+        with_room.len() < regardless_of_room.len()
     }
 
     /// Returns whether all these nodes are live.

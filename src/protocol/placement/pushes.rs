@@ -65,19 +65,22 @@ impl Pushes {
     /// Notes that a push to `peer` has ended.
     pub(super) fn on_ended(&mut self, peer: NodeId, is_large: bool) {
         if !is_large {
-            return self.small.on_ended(peer);
+            self.small.on_ended(peer);
+            return;
         }
-        if let Some(count) = self.large.remove(&peer)
-            && count > 1
-        {
-            self.large.insert(peer, count - 1);
+        if let Some(count) = self.large.get_mut(&peer) {
+            *count -= 1;
+            if *count == 0 {
+                self.large.remove(&peer);
+            }
         }
     }
 }
 
 impl Placement {
-    /// Returns the nodes that could take a whole copy of a new block, in the order in which they
-    /// take the place of a replica.
+    /// Returns the nodes that could take a whole copy of a new block: this node and its live
+    /// trusted peers. If blocks have particular replicas, the nodes are sorted by the block's
+    /// ranking.
     pub(crate) fn push_targets(&self, members: &Membership, block: Block) -> Vec<PushTarget> {
         let me = members.me().id;
         let mut nodes = vec![me];
@@ -87,6 +90,7 @@ impl Placement {
             }
         }
 
+        // This stays `None` if every node is a replica of every block.
         let mut replicas = None;
         if let Some(copies) = self.copies {
             let ranking = Ranking::new(block.hash, &self.candidates);
@@ -102,8 +106,10 @@ impl Placement {
         nodes.into_iter().map(describe).collect()
     }
 
-    /// Returns to how many replicas, perhaps including this node, a new block is pushed. If all
-    /// nodes keep it, the others fetch it, which spares this node's link.
+    /// Returns to how many replicas a new block is pushed, this node included if it is one.
+    ///
+    /// If the settings ask for a copy at every node, only the usual number get a push. The others
+    /// fetch the block, which spares this node's link.
     pub(crate) fn pushed_copies(&self) -> usize {
         let copies = self.settings().copies.number();
         copies.or(CopyCount::USUAL.number()).unwrap_or(1)
@@ -177,8 +183,9 @@ impl Placement {
         }
     }
 
-    /// Plans to fetch the block of a new record from `holders`, unless its push begins soon.
-    /// Returns false if the caller should fetch it at once, because no push is likely.
+    /// Schedules the fetch of a block from `holders` after [`PUSH_WAIT`], so that its push can
+    /// arrive first. Returns false, and schedules nothing, if no push is likely or too many blocks
+    /// wait. The caller should then fetch the block at once.
     pub(crate) fn await_push(
         &mut self,
         members: &Membership,
@@ -186,9 +193,10 @@ impl Placement {
         holders: [NodeId; 2],
         now: Instant,
     ) -> bool {
-        let are_all_pushed = self.copies.is_some() || members.live_count() < self.pushed_copies();
+        // If every node keeps everything, only a small network pushes a block to all its nodes.
+        let is_push_likely = self.copies.is_some() || members.live_count() < self.pushed_copies();
         let pushes = &mut self.pushes;
-        if !are_all_pushed || pushes.awaited.len() >= MAX_WANTS {
+        if !is_push_likely || pushes.awaited.len() >= MAX_WANTS {
             return false;
         }
         if !pushes.fetch_at.contains(missing.hash) {

@@ -93,7 +93,7 @@ impl Recipe {
     /// `None` if no step is left, so that this attempt has failed.
     pub fn next_step(&mut self) -> Option<RecipeStep> {
         if let Some(hashes) = &self.agreed
-            && let Some(index) = self.first_source_beside(hashes.only_witness)
+            && let Some(index) = self.first_independent_source(hashes.only_witness)
             && let Some(source) = self.sources.remove(index)
         {
             return Some(RecipeStep::Fetch(source, hashes.clone()));
@@ -101,9 +101,9 @@ impl Recipe {
         self.witnesses.pop_front().map(RecipeStep::Ask)
     }
 
-    /// Returns the position of the cheapest source at which `only_witness` does not compute the
-    /// shard. That node would only confirm itself.
-    fn first_source_beside(&self, only_witness: Option<NodeId>) -> Option<usize> {
+    /// Returns the position of the cheapest source, skipping those at which the node `only_witness`
+    /// would compute the shard. That node would only confirm its own hashes.
+    fn first_independent_source(&self, only_witness: Option<NodeId>) -> Option<usize> {
         self.sources.iter().position(|source| match *source {
             ShardSource::Copy(_) => true,
             ShardSource::Whole(node) => only_witness != Some(node),
@@ -191,5 +191,6 @@ fn stored_hashes(code: Code, inventories: &[(NodeId, Inventory)]) -> Option<Shar
         .flat_map(|(_, inventory)| &inventory.shards)
         .filter(|(shard, stored)| shard.code() == code && stored.hashes.len() == code.width())
         .map(|(_, stored)| stored.clone())
+        // `false` sorts first, so confirmed hashes win.
         .min_by_key(|stored| stored.only_witness.is_some())
 }

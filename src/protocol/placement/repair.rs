@@ -252,13 +252,19 @@ impl Placement {
         Ok(keeps_piece || cx.records.store().awaits(block.hash)?)
     }
 
-    /// Returns whether this node keeps exactly what it should of a block, and can rely on all
-    /// replicas to get their own pieces. With a full node, the replicas depend on who has a piece.
+    /// Returns whether a new block needs no repair round at this node. That is so if this node has
+    /// exactly the piece that it should have, and all replicas are live and trusted, so that they
+    /// will get their own pieces.
     fn is_in_place(&self, cx: &Context<'_, impl Store>, block: Block) -> Result<bool, StoreError> {
-        let is_full = |node: &Candidate| node.offer.gives() && !node.offer.fits(block.size);
-        let Some(copies) = self.copies.filter(|_| !self.candidates.iter().any(is_full)) else {
+        let Some(copies) = self.copies else {
             return Ok(false);
         };
+        // A full node is a replica only if it has a piece already, which only a round finds out.
+        let is_full = |node: &Candidate| node.offer.gives() && !node.offer.fits(block.size);
+        if self.candidates.iter().any(is_full) {
+            return Ok(false);
+        }
+
         let ranking = Ranking::new(block.hash, &self.candidates);
         let code = self.code_of(cx.records, block)?;
         let (replicas, are_enough) = match code {
@@ -270,13 +276,16 @@ impl Placement {
             }
         };
         let is_trusted = |id: &NodeId| *id == cx.me() || cx.members.trusts(*id);
-        if !are_enough || !self.are_all_live(&replicas) || !replicas.iter().all(is_trusted) {
+        let are_reliable =
+            are_enough && self.are_all_live(&replicas) && replicas.iter().all(is_trusted);
+        if !are_reliable {
             return Ok(false);
         }
 
         let is_replica = replicas.contains(&cx.me());
         let has_right_pieces = match cx.records.pieces(block.hash)?[..] {
             [] => !is_replica,
+            // Both sides are `None` for a whole copy of a block without a code.
             [piece] => is_replica && piece.shard().map(Shard::code) == code,
             _ => false,
         };

@@ -52,12 +52,14 @@ impl RepairQueue {
         self.enqueue(hash, 0, at);
     }
 
-    /// Schedules a block that a write has just brought, like [`Self::check_soon`]. Unless there is
-    /// another reason to check it, [`Self::take_new`] says so.
+    /// Schedules a block that a write has just brought, like [`Self::check_soon`]. Also marks it as
+    /// new for [`Self::take_new`], unless it was queued for another reason already.
     pub(super) fn check_new(&mut self, hash: ContentHash, now: Instant) {
         let has_other_reason = self.attempts.contains_key(&hash) && !self.new.contains(&hash);
         self.check_soon(hash, now);
-        if !has_other_reason && self.attempts.contains_key(&hash) {
+        // The queue may have been full.
+        let is_queued = self.attempts.contains_key(&hash);
+        if is_queued && !has_other_reason {
             self.new.insert(hash);
         }
     }

@@ -250,9 +250,11 @@ impl Placement {
             .collect()
     }
 
-    /// Chooses which of the eligible `peers` to ask for a second copy: the replicas of the block,
-    /// or any peers if it has no particular replicas. Those are the peers that got the block's
-    /// push, and random ones if this `is_retry`.
+    /// Chooses which of the eligible `peers` to ask for a second copy. These are the replicas of
+    /// the block, if it has particular ones.
+    ///
+    /// Otherwise the block's hash picks a few peers, so that its push and the first request for a
+    /// copy go to the same ones. A retry, or a write without a block, picks them at random.
     pub(super) fn peers_to_ask(
         &self,
         cx: &mut Context<'_, impl Store>,

@@ -178,13 +178,14 @@ impl Pins {
         let tail = cx.log.tail();
         // A long push may outlast its request. Its bytes stay until the requester has asked again.
         let has_expired = wanted.period + 2 <= tail.period();
+        let period = if has_expired {
+            tail.period()
+        } else {
+            wanted.period
+        };
         let mut held = Held {
             log,
-            period: if has_expired {
-                tail.period()
-            } else {
-                wanted.period
-            },
+            period,
             since: cx.now.instant,
             account,
             size: wanted.piece.size,
@@ -204,7 +205,8 @@ impl Pins {
             period: held.period,
         }));
 
-        // The write need not have waited for this node, so it may be decided already.
+        // The write need not have waited for this node, so it may be decided already. The pin then
+        // ends in the same flush.
         let outcome = tail.outcome_of(key.request);
         if outcome.is_some_and(|outcome| held.period <= outcome.period) {
             self.changes.push(PinChange::Remove(key.hash, key.request));
@@ -213,9 +215,13 @@ impl Pins {
         }
     }
 
-    /// Gives a pin of an earlier log another key, because its request is repeated in the present
-    /// log. That log may reject the request, although the earlier one has accepted it.
+    /// Moves a pin of an earlier log to another key, because its request is being repeated in the
+    /// present log and needs the key.
+    ///
+    /// The old pin must outlast the new one: the present log may reject the request, although the
+    /// earlier log has accepted it.
     fn set_aside(&mut self, mut key: PinKey, held: Held) {
+        // Mixing in the log's id gives a name that no request has, so no outcome ends the pin.
         key.request.name = Uuid::from_u128(key.request.name.as_u128() ^ held.log.as_u128());
         self.changes.push(PinChange::Add(Pin {
             hash: key.hash,
@@ -286,8 +292,9 @@ impl Pins {
         let waiting = self.calls.iter().filter(|waiting| {
             matches!(waiting.asker, Asker::Peer(_, other) if is_trusted || other == account)
         });
-        if waiting.count() >= share_of(MAX_WAITING, is_trusted) || cx.log_id() != Some(request.log)
-        {
+        let is_over_limit = waiting.count() >= share_of(MAX_WAITING, is_trusted);
+        let is_for_other_log = cx.log_id() != Some(request.log);
+        if is_over_limit || is_for_other_log {
             cx.output(Output::Answer(call, Err(BUSY)));
             return;
         }
@@ -295,6 +302,7 @@ impl Pins {
         let refusals = self.refusals(cx.members, cx.records, cx.placement, from, &request.pins);
         let mut pieces = Vec::new();
         for (wanted, mut refusal) in request.pins.into_iter().zip(refusals) {
+            // This node could not tell when a pin ends that is more than one period ahead.
             if wanted.period > cx.log.tail().period() + 1 {
                 refusal = Some(PinState::Failed);
             }
@@ -306,9 +314,11 @@ impl Pins {
         self.wait_for_flush(Asker::Peer(call, account), pieces);
     }
 
-    /// Lets a call wait for the flush that has its pins, if it has got any.
+    /// Queues a call for [`Self::answer_calls`]. It is answered once the next flush is durable, or
+    /// without that wait if all its pins were refused.
     fn wait_for_flush(&mut self, asker: Asker, pieces: Vec<(PushedPiece, Option<PinState>)>) {
         let has_pins = pieces.iter().any(|(_, refusal)| refusal.is_none());
+        // Flushes are numbered from 1, so 0 always counts as durable.
         let flush = if has_pins { self.last_flush + 1 } else { 0 };
         self.calls.push(WaitingCall {
             asker,
@@ -395,11 +405,11 @@ impl Pins {
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Result<Vec<(PinCall, Vec<PinState>)>, StoreError> {
-        let is_early = |call: &WaitingCall| {
+        let is_planted_bug = |call: &WaitingCall| {
             is_planted(Bug::PinNotDurable) && matches!(call.asker, Asker::Peer(..))
         };
         let durable_flush = self.last_durable_flush;
-        let is_ready = |call: &WaitingCall| call.flush <= durable_flush || is_early(call);
+        let is_ready = |call: &WaitingCall| call.flush <= durable_flush || is_planted_bug(call);
 
         let mut own_answers = Vec::new();
         // A call is removed only when its answer is known, so that a failing store can refuse it.
@@ -408,7 +418,7 @@ impl Pins {
             for &(piece, refusal) in &self.calls[index].pieces {
                 states.push(match refusal {
                     Some(refusal) => refusal,
-                    None if is_early(&self.calls[index]) => PinState::Held(piece.piece),
+                    None if is_planted_bug(&self.calls[index]) => PinState::Held(piece.piece),
                     None => state_of(cx.records, piece)?,
                 });
             }
@@ -423,8 +433,9 @@ impl Pins {
         Ok(own_answers)
     }
 
-    /// Notes that a member was seen in this node's present log, so that an earlier log brings it no
-    /// more versions.
+    /// Notes that a member was seen in this node's present log, so that an earlier log can bring it
+    /// no more versions. Does nothing just after this node has changed logs, because the member's
+    /// answer may then refer to the earlier one.
     pub(super) fn on_follower(&mut self, member: NodeId, now: Instant) {
         if self.trust_answers_at <= now {
             self.followers.entry(member).or_insert(false);
@@ -433,12 +444,13 @@ impl Pins {
 
     /// Notes that this node has every record that a member had a moment ago.
     pub(super) fn on_reconciled(&mut self, member: NodeId) {
-        if let Some(is_compared) = self.followers.get_mut(&member) {
-            *is_compared = true;
+        if let Some(is_reconciled) = self.followers.get_mut(&member) {
+            *is_reconciled = true;
         }
     }
 
-    /// Starts again after this node has joined another log. Its own calls get no answers.
+    /// Notes that this node has joined another log. Forgets which members were seen in the earlier
+    /// one, and drops this node's own waiting calls without an answer. The pins stay.
     pub(super) fn on_joined(&mut self, now: Instant) {
         self.trust_answers_at = now + 2 * SMALL_CALL;
         self.followers.clear();
@@ -449,13 +461,14 @@ impl Pins {
     /// Returns whether this node has all versions that earlier logs have decided at any trusted
     /// member that may still return.
     fn knows_earlier_logs(&self, members: &Membership) -> bool {
-        let mut others = members.others().map(|(member, _)| member);
-        is_planted(Bug::OldPinsDropped)
-            || others.all(|member| {
-                member.state == MemberState::Forgotten
-                    || !members.trusts(member.id)
-                    || self.followers.get(&member.id) == Some(&true)
-            })
+        if is_planted(Bug::OldPinsDropped) {
+            return true;
+        }
+        members
+            .others()
+            .map(|(member, _)| member)
+            .filter(|member| member.state != MemberState::Forgotten && members.trusts(member.id))
+            .all(|member| self.followers.get(&member.id) == Some(&true))
     }
 
     /// Periodically ends the pins whose requests have expired. If other pins are old, asks for a
@@ -502,8 +515,9 @@ impl Pins {
     }
 }
 
-/// Returns the state of a durable pin: which piece this node has that can stand for the `wanted`
-/// one.
+/// Returns the answer for a pin that is durable. That is the `wanted` piece if this node has it, or
+/// else another shard of the same code, or else the whole block. Without any of these, it is
+/// [`PinState::Absent`].
 fn state_of(records: &Records<impl Store>, wanted: PushedPiece) -> Result<PinState, StoreError> {
     if let Piece::Shard(shard) = wanted.piece {
         let local_shards = records.store().shards(wanted.hash)?;

@@ -176,6 +176,7 @@ impl Requester {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let has_work = !self.to_advance.is_empty();
         let deadlines = [
+            // A deadline in the past is due at once.
             has_work.then_some(Instant(0)),
             self.has_clients().then_some(self.check_at),
             self.batches.deadline(),
@@ -331,7 +332,8 @@ impl Requester {
             answer(cx, decided);
         }
 
-        // A write that has just got its pins must not time out.
+        // This comes before the check for timeouts, so that a write that has just got its pins is
+        // submitted.
         self.advance_plans(cx, queue);
         if self.has_clients() && self.check_at <= cx.now.instant {
             self.check_at = cx.now.instant + CHECK_INTERVAL;
@@ -459,6 +461,7 @@ impl Requester {
             return Ok(());
         }
 
+        // A staged block is stored only by its pins, so it needs them even without a second node.
         let needs_pins = |plan: &&mut Plan| plan.is_staged || plan::needs_peer(cx, plan.block.size);
         let Some(plan) = client.plan.as_mut().filter(needs_pins) else {
             self.submit(cx, queue, call, Route::without_second_node(cx));
@@ -534,12 +537,10 @@ impl Requester {
         self.batches = Batches::default();
         self.storing.clear();
         // The results of the calls under way will not be reported.
-        for plan in self
-            .clients
-            .values_mut()
-            .flat_map(|client| &mut client.plan)
-        {
-            plan.attempts.clear();
+        for client in self.clients.values_mut() {
+            if let Some(plan) = &mut client.plan {
+                plan.attempts.clear();
+            }
         }
 
         let calls: Vec<ClientCall> = self.clients.keys().copied().collect();
@@ -661,11 +662,11 @@ fn new_request(
     }))
 }
 
-/// Returns the plan for the block that `request` brings, if it brings one. The client waits for
-/// that many `copies`.
+/// Returns an empty plan for pinning the block that `request` brings. `copies` is how many copies
+/// the client waits for.
 ///
-/// The settings of a bucket have no block, so they are writable when the disks are full. The blocks
-/// of a write with sources are kept by those.
+/// Returns `None` if there is nothing to pin. The settings of a bucket have no block, so they can
+/// be written when the disks are full. If the write has sources, those records keep its blocks.
 fn new_plan(
     cx: &Context<'_, impl Store>,
     request: &WriteRequest,

@@ -42,8 +42,8 @@ impl<S: Store> Node<S> {
             .allows_pins(members, &self.records, &self.placement, from, &request.pins)
     }
 
-    /// Pushes the block that a plain write of `blob` brings, unless other nodes have heard of it
-    /// before. Call this before the write changes the records.
+    /// Pushes the block that a plain write of `blob` brings, unless a stored record names that
+    /// block already. So call this before the write changes the records.
     pub(in crate::node) fn push_plain_block(
         &mut self,
         now: Now,
@@ -62,8 +62,10 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Handles the blocks of plain writes that a peer has pushed. The commit of a block's record
-    /// makes it durable. If the record has come first, the block gets a commit of its own.
+    /// Handles the blocks of plain writes that a peer has pushed, and the runtime has stored.
+    ///
+    /// A block normally becomes durable with the commit of its record, which follows. This starts a
+    /// commit for the blocks whose records have come first.
     pub(in crate::node) fn on_push(
         &mut self,
         from: NodeId,
@@ -96,7 +98,9 @@ impl<S: Store> Node<S> {
         Ok(())
     }
 
-    /// Tells all who wait for these `blocks` of those that are now durable here.
+    /// Finishes the arrival of the pushed `blocks` of a persist that is now durable. For each that
+    /// this node holds, wakes the acks and the readers that wait for it, and has placement check
+    /// it.
     pub(in crate::node) fn on_pushes_durable(
         &mut self,
         now: Now,

@@ -147,12 +147,15 @@ impl Served {
         }
         self.scans += 1;
 
-        let mut partitions = request.partitions;
-        let mut scanned: u64 = 0;
-        partitions.retain(|partition| {
-            scanned = scanned.saturating_add(summary.partitions()[usize::from(*partition)].count);
-            scanned <= MAX_SCANNED as u64
-        });
+        let mut partitions = Vec::new();
+        let mut items: u64 = 0;
+        for partition in request.partitions {
+            items = items.saturating_add(summary.partitions()[usize::from(partition)].count);
+            if items > MAX_SCANNED as u64 {
+                break;
+            }
+            partitions.push(partition);
+        }
         Ok(Scan {
             partitions,
             length: request.cells,

@@ -99,10 +99,9 @@ impl EventOutbox {
                 key: place.key.to_owned(),
                 version: version_id.filter(|_| config.versioning.is_some()),
                 content,
-                encrypted: payload.and_then(|payload| {
-                    let fields = payload.encrypted_fields()?;
-                    Some(fields.summary.clone())
-                }),
+                encrypted: payload
+                    .and_then(Payload::encrypted_fields)
+                    .map(|fields| fields.summary.clone()),
                 headers: payload
                     .filter(|_| dialect == Dialect::Minio)
                     .and_then(EventHeaders::of),

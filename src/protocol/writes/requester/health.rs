@@ -33,7 +33,12 @@ pub(super) struct PeerHealth {
 
 impl PeerHealth {
     /// Returns whether `node` is expected to pin a piece of `block` in the usual time.
-    pub(super) fn is_good(&self, cx: &Context<'_, impl Store>, node: NodeId, block: Block) -> bool {
+    pub(super) fn is_healthy(
+        &self,
+        cx: &Context<'_, impl Store>,
+        node: NodeId,
+        block: Block,
+    ) -> bool {
         let is_slow = block.size > SMALL
             && self
                 .slow_until

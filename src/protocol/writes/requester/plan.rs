@@ -9,6 +9,7 @@
 //! 3. If too few replicas are healthy, the next nodes in the block's ranking take their places.
 //! 4. Only this node and the nodes that it trusts are asked.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::health::{PeerHealth, is_reachable};
@@ -75,8 +76,8 @@ impl Attempt {
     }
 }
 
-/// Returns whether a write with a block of `size` bytes has to look for another node. An only voter
-/// does without one if no peer could take the bytes.
+/// Returns whether a write with a block of `size` bytes needs a second node. It does, unless this
+/// node is the only voter and no peer could take the bytes.
 pub(super) fn needs_peer(cx: &Context<'_, impl Store>, size: u64) -> bool {
     !cx.log.is_only_voter() || !cx.placement.eligible_peers(cx.members, size).is_empty()
 }
@@ -110,17 +111,22 @@ impl Plan {
             .map(|((node, _), _)| *node)
     }
 
-    /// Returns whether this node must be among those with a whole copy. An only voter later waits
-    /// for an ack like a plain write, which counts this node's copy as the first.
+    /// Returns whether the write must have a whole copy at this node, even if that is no replica.
+    ///
+    /// An only voter and a client that counts copies later wait for acks, which count this node's
+    /// copy as the first. A block that is not staged is stored here already.
     fn must_keep_here(&self, cx: &Context<'_, impl Store>) -> bool {
         cx.log.is_only_voter() || self.counts_copies || !self.is_staged
     }
 
-    /// Begins the attempts for a new period. A node that has pinned its piece is asked again,
-    /// without the bytes.
+    /// Prepares the attempts when the write begins, or begins again in a new period.
+    ///
+    /// The first time, it plans the shards if possible; [`Self::advance`] plans whole copies. Later
+    /// it renews the pins: each node that has one is asked again, without the bytes.
     pub(super) fn begin(&mut self, cx: &Context<'_, impl Store>, health: &PeerHealth) {
         if self.attempts.is_empty() {
-            return self.plan_shards(cx, health);
+            self.plan_shards(cx, health);
+            return;
         }
         for attempt in self.attempts.values_mut() {
             if matches!(attempt, Attempt::Held(_)) {
@@ -134,7 +140,9 @@ impl Plan {
         if let Some(code) = self.code
             && !self.must_keep_here(cx)
             && let Some(targets) = cx.placement.shard_targets(cx.members, self.block, code)
-            && targets.keys().all(|id| health.is_good(cx, *id, self.block))
+            && targets
+                .keys()
+                .all(|id| health.is_healthy(cx, *id, self.block))
         {
             for (node, shard) in targets {
                 let due = Attempt::Due { has_bytes: true };
@@ -150,15 +158,15 @@ impl Plan {
             && !self.must_keep_here(cx)
             && !holdings.shards().is_empty()
         {
-            let is_early = is_planted(Bug::ShardsNotAwaited) && holdings.copies() > 0;
-            if is_early || cx.placement.are_enough_pieces(code, &holdings) {
+            let is_planted_bug = is_planted(Bug::ShardsNotAwaited) && holdings.copies() > 0;
+            if is_planted_bug || cx.placement.are_enough_pieces(code, &holdings) {
                 return Step::Submit;
             }
         }
         if self.awaits_shards() {
             return Step::Continue;
         }
-        // The shards that were not sent yet are of no use any more.
+        // From here on the write uses whole copies, so it cancels the shards that were not sent.
         for ((_, piece), attempt) in &mut self.attempts {
             if *piece != Piece::Whole && matches!(attempt, Attempt::Due { .. }) {
                 *attempt = Attempt::Failed(cx.now.instant);
@@ -182,7 +190,8 @@ impl Plan {
         is_any_pending
     }
 
-    /// Decides what a write does next that needs whole copies, of which `holders` have pinned one.
+    /// Decides the next step of a write that uses whole copies, and adds the attempts that it
+    /// needs. `holders` are the nodes that have pinned a whole copy.
     fn advance_copies(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -196,12 +205,13 @@ impl Plan {
         let lacks_own_copy = self.must_keep_here(cx) && !holders.contains(&me);
         if holders.len() >= needed && !lacks_own_copy {
             let awaits_own_copy = self.whole_attempts(Attempt::is_pending).any(|id| id == me);
-            return if awaits_own_copy || (needed > 1 && self.seeks_second_zone(cx, health, holders))
-            {
-                Step::Continue
-            } else {
-                Step::Submit
-            };
+            if awaits_own_copy {
+                return Step::Continue;
+            }
+            if needed > 1 && self.try_second_zone(cx, health, holders) {
+                return Step::Continue;
+            }
+            return Step::Submit;
         }
         if lacks_own_copy && let Some(Attempt::NoRoom) = self.attempts.get(&(me, Piece::Whole)) {
             let why = "this node cannot store the upload; its log says why".to_owned();
@@ -209,38 +219,49 @@ impl Plan {
         }
 
         let mut targets = cx.placement.push_targets(cx.members, self.block);
-        targets.retain(|target| target.id == me || !is_alone);
+        if is_alone {
+            targets.retain(|target| target.id == me);
+        }
         self.add_attempts(cx, health, &targets, holders, needed);
 
-        let is_stuck = self.whole_attempts(Attempt::is_pending).next().is_none();
-        if !is_stuck {
-            Step::Continue
-        } else if cx.log.is_only_voter() && !lacks_own_copy {
-            Step::Submit
-        } else if targets.len() >= needed && self.count_with_room(&targets) < needed {
-            Step::Fail(WriteError::NoRoom)
-        } else {
-            Step::Continue
+        if self.whole_attempts(Attempt::is_pending).next().is_some() {
+            return Step::Continue;
         }
+
+        // No answer is expected soon. An only voter makes do with its own copy.
+        if cx.log.is_only_voter() && !lacks_own_copy {
+            return Step::Submit;
+        }
+        if targets.len() >= needed && self.count_with_room(&targets) < needed {
+            return Step::Fail(WriteError::NoRoom);
+        }
+        // A late node may still answer, and one that has failed is asked again after a pause.
+        Step::Continue
     }
 
-    /// Returns whether the write should wait for a copy outside the zone of all its `holders`. Asks
-    /// a replica there if none was asked, even one that has been slow.
-    fn seeks_second_zone(
+    /// Tries to get a copy in a second zone if all `holders` are in the same one. Returns whether
+    /// such a copy is on its way, so that the write should wait for it.
+    ///
+    /// If no node outside that zone was asked yet, plans to ask a replica there, even a slow one.
+    fn try_second_zone(
         &mut self,
         cx: &Context<'_, impl Store>,
         health: &PeerHealth,
         holders: &BTreeSet<NodeId>,
     ) -> bool {
         let is_elsewhere = |node: NodeId| {
-            let mut holders = holders.iter();
-            !holders.all(|holder| cx.placement.share_zone(*holder, node))
+            holders
+                .iter()
+                .any(|holder| !cx.placement.share_zone(*holder, node))
         };
-        if holders.iter().any(|holder| is_elsewhere(*holder)) {
+        // A node without a known zone shares none, so it counts as a second zone too.
+        let has_second_zone = holders.iter().copied().any(is_elsewhere);
+        if has_second_zone {
             return false;
         }
 
-        if !self.whole_attempts(|_| true).any(is_elsewhere) {
+        let has_asked_elsewhere = self.whole_attempts(|_| true).any(is_elsewhere);
+        if !has_asked_elsewhere {
             let mut targets = cx.placement.push_targets(cx.members, self.block);
             targets.retain(|it| it.is_replica && is_elsewhere(it.id) && is_reachable(cx, it.id));
             if let Some(target) = self.best_untried(cx, health, &targets, holders) {
@@ -253,8 +274,8 @@ impl Plan {
             .any(|node| is_elsewhere(node) && is_reachable(cx, node))
     }
 
-    /// Plans to ask `node` for a whole copy. A block that is stored here already is probably stored
-    /// there too, so its bytes are not sent at first.
+    /// Plans to ask `node` for a whole copy. The request brings the bytes only if the block is
+    /// staged. A block that was stored here already is probably stored at that node too.
     fn add_attempt(&mut self, node: NodeId) {
         let has_bytes = self.is_staged;
         self.attempts
@@ -292,7 +313,7 @@ impl Plan {
         let late = self
             .whole_attempts(|attempt| attempt == Attempt::Late)
             .count();
-        let most = if self.is_large() {
+        let max_chosen = if self.is_large() {
             (wanted + 2).saturating_sub(late)
         } else {
             usize::MAX
@@ -300,9 +321,10 @@ impl Plan {
 
         while let Some(target) = self.best_untried(cx, health, targets, &chosen) {
             let is_own_copy = target.id == cx.me() && self.must_keep_here(cx);
-            let is_good_replica = target.is_replica && health.is_good(cx, target.id, self.block);
-            let limit = if is_good_replica { wanted } else { needed };
-            if !is_own_copy && chosen.len() >= limit.min(most) {
+            let is_healthy_replica =
+                target.is_replica && health.is_healthy(cx, target.id, self.block);
+            let limit = if is_healthy_replica { wanted } else { needed };
+            if !is_own_copy && chosen.len() >= limit.min(max_chosen) {
                 return;
             }
             self.add_attempt(target.id);
@@ -310,8 +332,8 @@ impl Plan {
         }
     }
 
-    /// Returns the best of the `targets` to ask next. Prefers healthy nodes, then replicas, then
-    /// zones in which no `chosen` node is, and among replicas the near ones.
+    /// Returns the best of the `targets` that has room, was not asked yet, and is not among the
+    /// `chosen` nodes.
     fn best_untried(
         &self,
         cx: &Context<'_, impl Store>,
@@ -325,15 +347,22 @@ impl Plan {
         });
         untried.min_by_key(|&PushTarget { id, is_replica, .. }| {
             let is_me = id == cx.me();
+            let is_required = is_me && self.must_keep_here(cx);
+            let is_healthy = health.is_healthy(cx, id, self.block);
+            let is_local_replica = is_me && is_replica;
+            let is_in_chosen_zone = chosen
+                .iter()
+                .any(|other| cx.placement.share_zone(id, *other));
+            let distance = is_replica.then(|| health.round_trip(id));
+            // The criteria, the most important first. `Reverse` prefers true to false. In a tie,
+            // the order of `targets` decides.
             (
-                !(is_me && self.must_keep_here(cx)),
-                !health.is_good(cx, id, self.block),
-                !is_replica,
-                !(is_me && is_replica),
-                chosen
-                    .iter()
-                    .any(|other| cx.placement.share_zone(id, *other)),
-                is_replica.then(|| health.round_trip(id)),
+                Reverse(is_required),
+                Reverse(is_healthy),
+                Reverse(is_replica),
+                Reverse(is_local_replica),
+                is_in_chosen_zone,
+                distance,
             )
         })
     }

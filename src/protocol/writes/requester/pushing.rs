@@ -37,9 +37,11 @@ const PAUSE: Duration = Duration::from_millis(250);
 const DISTANT: Duration = Duration::from_millis(20);
 
 impl Requester {
-    /// Returns until when to delay a slot that has been open since `open_since`, because a distant
-    /// node is about to confirm a pin. That write would otherwise wait for a whole further round
-    /// trip. Returns `None` if there is no such pin.
+    /// Returns until when the leader should delay its next slot, which has been open since
+    /// `open_since`. Returns `None` if it should not.
+    ///
+    /// A delay pays if a distant node is about to confirm the pin of a small write. That write
+    /// would otherwise miss the slot, and wait for a whole further round trip.
     pub(in crate::writes) fn delay_slot_until(
         &self,
         me: NodeId,
@@ -91,7 +93,8 @@ impl Requester {
                 // The write gets the present period before it asks another node. That also renews
                 // its pins during a long push.
                 Step::Continue
-                    if client.request.period < cx.log.tail().period() && plan.needs_time() =>
+                    if client.request.period < cx.log.tail().period()
+                        && plan.needs_current_period() =>
                 {
                     self.begin_again(call)
                 }
@@ -119,7 +122,7 @@ impl Requester {
                 piece: PushedPiece::new(plan.block, piece, has_bytes),
             };
 
-            if !is_large(pin) {
+            if !has_large_piece(pin) {
                 self.batches.add(node, (call, pin));
             } else if node == cx.me() {
                 // The commit of a pin stores a small block too. A large piece needs its file first.
@@ -151,6 +154,7 @@ impl Requester {
                 let is_sent = cx
                     .log_id()
                     .is_some_and(|log| send(cx, pins, log, node, call.clone()));
+                // An answer without states counts as a failed call.
                 if !is_sent {
                     self.on_pinned(cx, node, &call, &[]);
                 }
@@ -158,7 +162,8 @@ impl Requester {
         }
     }
 
-    /// Handles the end of an [`Output::Store`]. Returns false if `transfer` was something else.
+    /// Handles the end of an [`Output::Store`], which has stored this node's own piece of a write.
+    /// Returns false, and does nothing, if `transfer` is not the id of such an output.
     pub(in crate::writes) fn on_stored(
         &mut self,
         me: NodeId,
@@ -191,7 +196,8 @@ impl Requester {
         states: &[PinState],
     ) {
         let now = cx.now.instant;
-        let is_large_push = node != cx.me() && call.pins.iter().any(|(_, pin)| is_large(*pin));
+        let is_large_push =
+            node != cx.me() && call.pins.iter().any(|(_, pin)| has_large_piece(*pin));
         let is_answered = !states.is_empty();
         // A quick refusal costs a write little, so it is no reason to avoid the node.
         let has_timed_out = !is_answered && now.since(call.asked_at) >= LATE;
@@ -219,7 +225,7 @@ impl Requester {
 
             let state = states.get(index).copied();
             *attempt = attempt_after(pin, state, client.request.period, now);
-            if is_large(pin) && matches!(state, Some(PinState::Held(_))) {
+            if has_large_piece(pin) && matches!(state, Some(PinState::Held(_))) {
                 // The bytes may have taken longer than a write is given.
                 client.until = client.until.max(now + TIMEOUT);
                 if is_large_push {
@@ -235,8 +241,8 @@ impl Requester {
         }
     }
 
-    /// Stops counting on the overdue answers of a write. Unless its time is up, also lets it ask
-    /// the nodes again that have failed.
+    /// Marks the overdue attempts of a write as late. Unless its time is up, also lets it ask a
+    /// node for a whole copy again, once [`PAUSE`] has passed since that node has failed.
     pub(super) fn review_attempts(&mut self, cx: &Context<'_, impl Store>, call: ClientCall) {
         let now = cx.now.instant;
         let large_writes = self.large.len() as u64;
@@ -273,24 +279,27 @@ impl Requester {
         }
 
         if now < client.until {
-            plan.attempts.retain(|(_, piece), attempt| {
-                let has_paused = matches!(attempt, Attempt::Failed(at) if now.since(*at) >= PAUSE);
-                *piece != Piece::Whole || !has_paused
-            });
+            // Without its failed attempt, a node counts as not asked yet.
+            plan.attempts
+                .retain(|(_, piece), attempt| match (*piece, *attempt) {
+                    (Piece::Whole, Attempt::Failed(at)) => now.since(at) < PAUSE,
+                    _ => true,
+                });
         }
         self.to_advance.insert(call);
     }
 }
 
 impl Plan {
-    /// Returns whether the write is about to ask another node, or waits for a large piece.
-    fn needs_time(&self) -> bool {
-        let mut attempts = self.attempts.values();
-        self.is_large() || attempts.any(|attempt| matches!(attempt, Attempt::Due { .. }))
+    /// Returns whether the write must not go on with an earlier period than the current one: its
+    /// block is large, so that its pins may expire during the push, or it is about to ask a node.
+    fn needs_current_period(&self) -> bool {
+        let is_due = |attempt: &Attempt| matches!(attempt, Attempt::Due { .. });
+        self.is_large() || self.attempts.values().any(is_due)
     }
 
-    /// Returns whether a large piece is on its way to a peer that answers. Whoever sends the bytes
-    /// gives up if they flow too slowly.
+    /// Returns whether a large piece is on its way to a peer that answers. The write does not time
+    /// out meanwhile, because the runtime itself ends a push that is too slow.
     pub(super) fn is_pushing(&self, cx: &Context<'_, impl Store>) -> bool {
         let mut attempts = self.attempts.iter();
         self.is_large()
@@ -300,7 +309,7 @@ impl Plan {
 }
 
 /// Returns whether a pin comes with a piece that is too large to share a call.
-fn is_large(pin: WantedPin) -> bool {
+fn has_large_piece(pin: WantedPin) -> bool {
     pin.piece.has_bytes && pin.piece.size > SMALL
 }
 
@@ -323,11 +332,12 @@ fn send(
     cx.call(node, request, WritePurpose::Pin(call))
 }
 
-/// Returns what follows from a node's answer about `pin`, for a write that has `period` by now.
-/// `state` is `None` if the call failed.
+/// Returns the new state of an attempt, after a node has answered the request for `pin` with
+/// `state`. That is `None` if the call failed. `period` is the write's current period.
 fn attempt_after(pin: WantedPin, state: Option<PinState>, period: u64, now: Instant) -> Attempt {
     match state {
         Some(PinState::Held(piece)) if pin.period == period => Attempt::Held(piece),
+        // The write has moved to a later period meanwhile, so the pin must be renewed.
         Some(PinState::Held(_)) => Attempt::Due { has_bytes: false },
         Some(PinState::Absent) if !pin.piece.has_bytes => Attempt::Due { has_bytes: true },
         Some(PinState::NoRoom) => Attempt::NoRoom,
