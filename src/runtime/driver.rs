@@ -333,7 +333,8 @@ impl Driver {
     /// Starts a call to another node.
     fn start_call(&self, call: OwnCall, target: Target, request: Envelope<Request>) {
         let exchange = self.core.changes.on_call(target.id, &request.body);
-        let answer: LocalBoxFuture<_> = if request.body.pieces().iter().any(|it| it.has_bytes) {
+        let has_bytes = request.body.pieces().iter().any(|piece| piece.has_bytes);
+        let answer: LocalBoxFuture<_> = if has_bytes {
             let push = Push::new(&self.store, target, request);
             if push.is_bulky() {
                 Box::pin(self.transfers.push(push))
@@ -355,16 +356,14 @@ impl Driver {
     }
 
     /// Starts to store a piece of a staged block.
-    fn start_storing(
-        &self,
-        PieceToStore {
+    fn start_storing(&self, to_store: PieceToStore) {
+        let PieceToStore {
             transfer,
             block,
             piece,
-        }: PieceToStore,
-    ) {
+        } = to_store;
         let storing = self.store.store_staged(block.hash, piece);
-        // Computing shards copies many bytes, which would hold up the core's thread.
+        // A transfer worker does this, because computing shards would hold up the core's thread.
         let storing = self.transfers.store(storing);
         self.add_action(async move {
             let result = storing.await.map_err(|error| {

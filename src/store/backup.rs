@@ -69,6 +69,7 @@ fn stored_blocks(view: &View) -> Result<Vec<(ContentHash, u64)>, Error> {
     for row in view.range(tables::BLOCKS, ..)? {
         let (hash, size) = row?;
         let hash = ContentHash(*hash.value());
+        // A record may name the file of a trashed shard as a block of its own.
         if !trashed.contains(&hash) || view.references(hash)?.is_used_by_record {
             blocks.push((hash, size.value()));
         }
@@ -76,7 +77,8 @@ fn stored_blocks(view: &View) -> Result<Vec<(ContentHash, u64)>, Error> {
     Ok(blocks)
 }
 
-/// Lists the blocks to which nothing but the trash refers.
+/// Lists the blocks to which nothing but the trash refers. A block that is also the file of a shard
+/// is left out.
 fn blocks_only_in_trash(view: &View) -> Result<Vec<ContentHash>, Error> {
     let mut blocks = Vec::new();
     for row in view.range(tables::TRASH_REFERENCES, ..)? {

@@ -84,6 +84,13 @@ pub enum ReceiveError {
     Local(io::Error),
 }
 
+/// Why [`RangeRequest::receive`] ends without waiting for the next batch.
+enum EarlyEnd {
+    /// A reader needs other bytes more urgently.
+    Yielded,
+    Failed(ReceiveError),
+}
+
 /// What a transfer does next.
 #[derive(Debug)]
 pub enum Next {
@@ -123,7 +130,7 @@ impl Drop for Incoming {
 
 impl Incoming {
     /// Sets the holder that this transfer reads from, so that readers can ask for it.
-    pub fn comes_from(&self, holder: Option<NodeId>) {
+    pub fn set_holder(&self, holder: Option<NodeId>) {
         self.arrival.state().holder = holder;
     }
 
@@ -142,7 +149,7 @@ impl Incoming {
     }
 
     /// Waits until the block is no longer missing, and has no readers.
-    pub async fn pointless(&self) {
+    pub async fn until_over(&self) {
         let mut changed = self.arrival.changed.subscribe();
         // The sender is in the arrival, so it outlives this.
         while !self.is_over() && changed.changed().await.is_ok() {}
@@ -273,28 +280,30 @@ impl RangeRequest {
                 Ok((decoder, stop))
             });
 
-            // If the request ends early, the next batch is not awaited. After its last byte it is,
-            // because a connection can be used again only if its answer was read to the end.
+            // Gather the next batch while this one is stored. `try_join` stops waiting for it as
+            // soon as `storing` fails, so an early end is passed as an error. After the last byte
+            // it does wait, because a connection can be used again only if its answer was read to
+            // the end.
             let storing = job.map(|joined| match joined {
-                Ok(Ok((_, Stop::Declined))) => Err(None),
+                Ok(Ok((_, Stop::Declined))) => Err(EarlyEnd::Yielded),
                 Ok(Ok(stored)) => Ok(stored),
-                Ok(Err(error)) => Err(Some(error)),
-                Err(error) => Err(Some(ReceiveError::Local(error.into()))),
+                Ok(Err(error)) => Err(EarlyEnd::Failed(error)),
+                Err(error) => Err(EarlyEnd::Failed(ReceiveError::Local(error.into()))),
             });
             match try_join(storing, self.next_batch(&mut chunks).map(Ok)).await {
-                Ok(((_, Stop::Done), _)) | Err(None) => break,
+                Ok(((_, Stop::Done), _)) | Err(EarlyEnd::Yielded) => break,
                 Ok(((same_decoder, _), next_batch)) => {
                     decoder = same_decoder;
                     batch = next_batch;
                 }
-                Err(Some(error)) => return Err(error),
+                Err(EarlyEnd::Failed(error)) => return Err(error),
             }
         }
         self.shared.traffic.lock().parts += 1;
         Ok(())
     }
 
-    /// Gathers the chunks for one write. Returns none at the end of the stream.
+    /// Gathers the chunks for one write. Returns an empty batch at the end of the stream.
     async fn next_batch(&self, chunks: &mut (impl Stream<Item = Bytes> + Unpin)) -> Vec<Bytes> {
         let Some(first) = chunks.next().await else {
             return Vec::new();
@@ -322,8 +331,8 @@ impl RangeRequest {
         self.arrival.readers.load(Ordering::Acquire) > 0
     }
 
-    /// Takes a stripe that overlaps [`Self::range`]. Several threads may do so at once. Blocks the
-    /// thread.
+    /// Verifies a stripe that overlaps [`Self::range`], and writes it to the block's file. Several
+    /// threads may do so at once. Blocks the thread.
     pub fn receive_stripe(&self, stripe: Stripe) -> Result<(), ReceiveError> {
         let mut decoder = Decoder::new(self.arrival.hash, self.arrival.size, &stripe.range);
         if self.store(&mut decoder, vec![stripe.encoded.into()])? == Stop::NeedsBytes {
@@ -340,7 +349,7 @@ impl RangeRequest {
         if !groups.bytes.is_empty() {
             self.write(&groups)
                 .map_err(|error| self.on_write_error(error))?;
-            self.count(&groups);
+            self.on_written(&groups);
         }
         if let Stop::Mismatch(length) = stop {
             self.shared.traffic.lock().wrong += length as u64;
@@ -349,8 +358,8 @@ impl RangeRequest {
         Ok(stop)
     }
 
-    /// Writes verified groups. Those of a large kept copy bypass the page cache like an upload,
-    /// unless a client reads them.
+    /// Writes verified groups to the block's file. They bypass the page cache if the block is
+    /// large, is to be kept, and has no readers.
     fn write(&self, groups: &Groups) -> io::Result<()> {
         let Self {
             shared, arrival, ..
@@ -367,7 +376,7 @@ impl RangeRequest {
     }
 
     /// Records groups as written: in the checksums, the progress and the traffic counts.
-    fn count(&self, groups: &Groups) {
+    fn on_written(&self, groups: &Groups) {
         let Groups { start, bytes } = groups;
         self.shared
             .checksums
@@ -850,7 +859,7 @@ mod tests {
             .await
             .unwrap_err();
         drop(reader);
-        incoming.pointless().await;
+        incoming.until_over().await;
         assert!(matches!(incoming.next(), Next::Over));
         assert!(matches!(incoming.finish().await, Err(PutError::Incomplete)));
         assert!(node.files("tmp").is_empty());

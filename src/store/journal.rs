@@ -129,8 +129,8 @@ impl Journal {
         journal.expect_no_later_record(&bytes)?;
         journal.wipe_torn(&bytes, &records)?;
         journal.continue_after(&records);
-        // Linux caches a large read or write in large pages, and would walk through a whole one of
-        // those for each append.
+        // Drop what the recovery has cached. Linux caches a large read or write in large pages, and
+        // each small append would have to walk through a whole one of those.
         drop_page_cache(&journal.file);
 
         let bodies = records.iter().map(|record| record.body.to_vec()).collect();
@@ -372,8 +372,8 @@ fn page_offsets(bytes: &[u8]) -> impl Iterator<Item = usize> {
     (0..bytes.len()).step_by(PAGE)
 }
 
-/// Appends zeros up to the end of a page. Without optimisation, `resize` would write them one by
-/// one.
+/// Appends zeros up to the end of a page. It avoids `resize`, which writes them one by one in a
+/// build without optimisation.
 fn pad(bytes: &mut Vec<u8>) {
     let zeros = bytes.len().next_multiple_of(PAGE) - bytes.len();
     bytes.extend_from_slice(&[0; PAGE][..zeros]);

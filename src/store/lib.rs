@@ -798,7 +798,8 @@ impl Shared {
                 rows.push(BlockRow::small(self, hash, bytes));
             }
         }
-        // A record does not take a staged block, because this node may not be its replica.
+        // A pin also stores a block that is only staged. A record does not, because this node may
+        // not be a replica of that block.
         for hash in persist.newly_pinned() {
             let waiting = self.guards.take_waiting(hash);
             if let Some(bytes) = waiting.or_else(|| self.staged.small(hash)) {
@@ -828,6 +829,8 @@ impl Shared {
             .map_err(|error| StoreError(error.to_string()))?
     }
 
+    /// Returns a block from the memory cache, and counts the read. Returns `None` if it is not
+    /// there, or was reported as damaged.
     fn read_from_memory(&self, hash: ContentHash) -> Option<Bytes> {
         let bytes = self
             .hot

@@ -174,7 +174,8 @@ fn try_open(
     Ok((shared, requests, committer))
 }
 
-/// Decides who the node is, or why it may not use the folder `dir`.
+/// Returns the node's identity for this start. The inner error says why the node may not use the
+/// folder `dir`, and the outer one is a failure of the database.
 fn decide_identity(
     dir: &Path,
     view: &View,
@@ -618,7 +619,8 @@ fn stored_credentials(view: &View, options: &Options) -> Result<Option<NodeCrede
         return Ok(None);
     };
     credentials.secrets = view.secret_json(options, tables::OWNER_SECRETS)?;
-    // An invited node has its data key only in the ledger, where another secret would replace it.
+    // An invited node has its data key only in the ledger, which loses it when the secret changes.
+    // So copy it to the credentials.
     let ledger: Ledger = view.secret_json(options, tables::LEDGER)?;
     let data_keys = &mut credentials.secrets.data_keys;
     data_keys.extend(ledger.data_key().cloned());

@@ -252,7 +252,9 @@ impl gossip_cdn_protocol::Store for Store {
             let Some(mut copy) = view.copy(hash)? else {
                 return Ok(None);
             };
-            copy.is_kept &= !view.has(tables::TRASHED, &hash.0)?;
+            if view.has(tables::TRASHED, &hash.0)? {
+                copy.is_kept = false;
+            }
             Ok(Some(copy))
         })
     }

@@ -135,7 +135,8 @@ impl View {
         let Some(row) = self.get(tables::SHARD_FILES, &file.0)? else {
             return Ok(ShardHashes::default());
         };
-        // The id of an only witness, which is shorter than a hash, follows the hashes.
+        // The row has the hashes, followed by the 16 bytes of a node id if only one node has
+        // computed them.
         let (_block, concatenated) = row.value();
         let (hashes, witness) = concatenated.as_chunks::<32>();
         Ok(ShardHashes {
@@ -412,7 +413,8 @@ fn find_label(file: &DiskFile) -> io::Result<Option<(ContentHash, Shard)>> {
     search_label(file, start..length)
 }
 
-/// Searches a `range` of `file` for a label that is where the shard which it names has to end.
+/// Searches a `range` of `file` for a label, and returns the block and the shard that it names. A
+/// label counts only if it ends at the offset at which that shard must end.
 fn search_label(file: &DiskFile, range: Range<u64>) -> io::Result<Option<(ContentHash, Shard)>> {
     let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
     file.read_exact_at(range.start, &mut bytes)?;

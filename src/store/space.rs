@@ -224,8 +224,8 @@ impl Booking {
         }
     }
 
-    /// Begins the reservation for a piece of a known block. If that block is in a trash that has a
-    /// hold, the piece is taken to be for a restore.
+    /// Begins an empty reservation for a piece of a known block. It counts as part of a restore if
+    /// that block is in the trash, and the trash has a hold.
     pub(crate) fn for_block(shared: &Arc<Shared>, block: ContentHash) -> Self {
         let has_hold = !shared.trash.holds.lock().is_empty();
         let mut booking = Self::new(shared);
@@ -240,10 +240,13 @@ impl Booking {
     /// an error, these bytes are not reserved.
     pub(crate) async fn extend(&mut self, bytes: u64) -> io::Result<()> {
         let shared = &self.shared;
+        // The new bytes get a booking of their own, which releases them if this call fails or is
+        // cancelled. They move to `self` at the end.
         let mut more = Self::new(shared);
         more.is_restoring = self.is_restoring;
         more.is_duplicate = self.is_duplicate;
-        // The room of small blocks is not free yet when the last of them has left the trash.
+        // The bytes are counted only if something has to make room for them: a limit, the trash, or
+        // a trim, which gives back the room of the small blocks that have left the trash.
         let has_trash = !shared.usage.lock().trash.is_empty();
         if shared.options.space.is_some() || has_trash || shared.expects_trim() {
             let mut booked = shared.space.booked.lock();
@@ -382,7 +385,7 @@ impl Store {
     pub fn may_cache(&self, size: u64) -> bool {
         let needed = size.saturating_mul(2);
         let trashed = self.shared.local_bytes().trashed;
-        // Fetches that are under way must not push out the trash together either.
+        // Cache must not push out the trash, not even together with the fetches that are under way.
         let taken = if trashed > 0 {
             trashed + self.shared.space.booked.lock().bytes
         } else {

@@ -98,7 +98,7 @@ pub(crate) struct TrashState {
     pub(crate) emptyings: emptying::KnownEmptyings,
     pub(crate) credits: share::Credits,
     /// Locked while room is being made, so that several writes do not each make it.
-    hands: AsyncMutex<room::Hands>,
+    cursors: AsyncMutex<room::Cursors>,
 }
 
 impl TrashUsage {
@@ -123,7 +123,8 @@ impl TrashUsage {
         }
     }
 
-    /// Returns the latest such time among the entries that `owner` can list.
+    /// Returns the latest time of an entry that has had to leave early, among the entries of
+    /// `owner` and of common blobs.
     fn last_pushed_out(&self, owner: OwnerId) -> Option<WallTime> {
         let times = self
             .pushed_out
@@ -132,8 +133,9 @@ impl TrashUsage {
         times.map(|(_, time)| *time).max()
     }
 
-    /// Changes the total weight of a queue.
-    pub(crate) fn weigh(&mut self, queue: TrashQueue, change: impl FnOnce(u64) -> u64) {
+    /// Applies `change` to the total weight of a queue. A queue is listed in `queues` only while
+    /// its weight is above zero.
+    pub(crate) fn update_weight(&mut self, queue: TrashQueue, change: impl FnOnce(u64) -> u64) {
         match self.queues.iter_mut().find(|(other, _)| *other == queue) {
             Some((_, weight)) => *weight = change(*weight),
             None => self.queues.push((queue, change(0))),
@@ -161,9 +163,10 @@ impl TrashState {
 }
 
 impl Shared {
-    /// Returns whose entries `owner` may hold or give up at this node. Every owner may write common
-    /// blobs, so only the founder and this node's own owner decide about those.
-    fn trash_of(&self, owner: OwnerId) -> Vec<Option<OwnerId>> {
+    /// Returns the owners whose entries `owner` may hold or give up at this node. `None` stands for
+    /// common blobs. Every owner may write those, so only the founder and this node's own owner
+    /// decide about them.
+    fn trash_owners_for(&self, owner: OwnerId) -> Vec<Option<OwnerId>> {
         if owner == OwnerId::FOUNDER || owner == self.identity.lock().owner() {
             vec![Some(owner), None]
         } else {
@@ -177,7 +180,8 @@ impl Shared {
         self.queue
             .ask(|reply| Request::RemoveEntries(keys, reply))
             .await?;
-        // The writer unlinks after it has answered, but before it takes the next request.
+        // Wait for the unlinking too. The writer does it after it has answered, but before it takes
+        // the next request.
         self.queue.ask(Request::Commit).await
     }
 }
@@ -204,7 +208,8 @@ impl Store {
                     shared.view()?.trash_page(owner, &path, from.as_ref())
                 });
                 let (mut rows, next) = listing.await?;
-                rows.retain(|row| !shared.trash.emptyings.cover(&row.entry, row.serial));
+                // Hide the entries that were given up, and are not removed yet.
+                rows.retain(|row| !shared.trash.emptyings.covers(&row.entry, row.serial));
                 answer.entries = rows.into_iter().map(|row| row.entry).collect();
                 answer.next = next;
                 answer.pushed_out = shared.usage.lock().trash.last_pushed_out(owner);

@@ -243,6 +243,7 @@ impl Upload {
                 return Ok(next);
             }
             self.leave_memory().await?;
+            // Only whole groups can be written. The rest fits into a small buffer.
             self.spill(self.buffered.len() / GROUP * GROUP).await?;
         }
         Ok(next.await)
@@ -254,8 +255,9 @@ impl Upload {
             .map_or(SMALL_BUFFER, |loan| loan.bytes.num_permits())
     }
 
-    /// Borrows a buffer that also holds the booked bytes, or else the largest one. Does nothing if
-    /// the budget is used up.
+    /// Replaces the buffer by a larger one, which it borrows from a budget. The new one is large
+    /// enough for the booked bytes, but has at most [`BUFFER`] bytes. Does nothing if the present
+    /// buffer is as large, or the budget is used up.
     fn enlarge_buffer(&mut self) {
         let announced = usize::try_from(self.booked - self.size).unwrap_or(BUFFER);
         // A client that has filled a whole buffer before gets the largest one at once.
@@ -286,8 +288,12 @@ impl Upload {
         }
     }
 
-    /// Passes the first `length` buffered bytes on, although more will follow. `length` must be a
-    /// multiple of the 16 KiB group, so that the next write begins at a page boundary.
+    /// Passes the first `length` buffered bytes to the appender, before the end of the block.
+    /// `length` must be a multiple of the 16 KiB group, so that the next write begins at a page
+    /// boundary.
+    ///
+    /// The block stops being kept in memory if it has too many buffers, or if this one is not full:
+    /// [`Content::Memory`] needs full buffers.
     async fn spill(&mut self, length: usize) -> io::Result<()> {
         if length < BUFFER || self.staged.len() + 1 >= MAX_STAGED_BUFFERS {
             self.leave_memory().await?;
@@ -299,7 +305,8 @@ impl Upload {
     async fn leave_memory(&mut self) -> io::Result<()> {
         let staged = std::mem::take(&mut self.staged);
         self.staged_until = None;
-        let lacks_file = std::mem::replace(&mut self.staging, Staging::InFile) == Staging::InMemory;
+        let lacks_file = self.staging == Staging::InMemory;
+        self.staging = Staging::InFile;
         match &mut self.appender {
             Some(appender) if lacks_file => appender.begin_file(staged).await,
             Some(_) | None => Ok(()),
@@ -331,8 +338,9 @@ impl Upload {
         Ok(())
     }
 
-    /// Ends the upload, and hashes its last bytes.
+    /// Ends the upload, and computes the hash of its block. Does not store the block.
     async fn complete(mut self) -> io::Result<Complete> {
+        // Only a block that is too large for the database gets an appender.
         if self.size > INLINE_MAX as u64 {
             self.pass_on(self.buffered.len()).await?;
         }

@@ -60,13 +60,13 @@ impl Changes {
         for change in &persist.records {
             if self.is_of_interest(change.key.blob) {
                 news.events.extend(record_event(change));
-                let winner = change.record.winner().filter(|it| it.writer != self.me);
-                let payload = winner.and_then(|winner| winner.content.payload());
-                news.blocks.extend(
-                    payload
-                        .and_then(Payload::only_block)
-                        .map(|block| block.hash),
-                );
+                // The block of another node's write may have been pushed ahead of this record.
+                if let Some(winner) = change.record.winner()
+                    && winner.writer != self.me
+                    && let Some(block) = winner.content.payload().and_then(Payload::only_block)
+                {
+                    news.blocks.insert(block.hash);
+                }
             }
         }
         news.blocks.extend(persist.newly_pinned());
@@ -74,7 +74,8 @@ impl Changes {
         news
     }
 
-    /// Announces the `news` of a persist that is now durable in `store`.
+    /// Announces the `news` of a persist that is now durable in `store`: its events, and that this
+    /// node holds the blobs whose blocks have arrived with it.
     pub(super) fn on_durable(&self, news: News, store: &Store) {
         for event in news.events {
             self.feed.announce(event);

@@ -385,8 +385,9 @@ impl Handle {
         }
     }
 
-    /// Asks for a repair round of a block that an upload or a push may have stored without a write.
-    /// The store keeps such a block if any record names it, although this node may be no replica.
+    /// Asks in the background for a repair round of a block that an upload or a push may have
+    /// stored, although no write has followed. The store keeps such a block if any record names it,
+    /// even if this node is no replica. The round hands it off.
     pub fn reconsider_later(&self, hash: ContentHash, tasks: &Tasks) {
         // The store itself deletes a block that no record names.
         if self.store.names(hash) == Ok(None) {
@@ -395,7 +396,8 @@ impl Handle {
         let handle = self.clone();
         drop(tasks.spawn(async move {
             if handle.store.await_commit().await.is_ok() {
-                // A core that has stopped is followed by one that checks all blocks.
+                // The error can be ignored: if the core has stopped, the next one checks all
+                // blocks.
                 drop(handle.command(Command::Reconsider(hash)).await);
             }
         }));

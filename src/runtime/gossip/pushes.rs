@@ -79,7 +79,8 @@ struct Received {
 }
 
 impl Body {
-    /// Returns at most `limit` of the next bytes, or `None` if the body has ended or stalls.
+    /// Returns at most `limit` of the next bytes. Returns `None` if the body has ended, fails,
+    /// stalls, or falls below the minimum rate.
     async fn read(&mut self, limit: u64) -> Option<Bytes> {
         while self.unread.is_empty() {
             let now = Instant::now();
@@ -88,7 +89,10 @@ impl Body {
                 return None;
             }
             let next = timeout_at(self.pace.deadline.min(now + IDLE), self.payload.next());
-            self.unread = next.await.ok()??.ok()?;
+            let Ok(Some(Ok(chunk))) = next.await else {
+                return None;
+            };
+            self.unread = chunk;
             self.pace.passed(self.unread.len());
         }
         let length = usize::try_from(limit).unwrap_or(usize::MAX);
@@ -110,7 +114,8 @@ impl Body {
         None
     }
 
-    /// Streams the next bytes, and counts them off `remaining` until that is zero.
+    /// Streams the next `remaining` bytes, and subtracts each chunk's length from `remaining`. So
+    /// that is above zero afterwards if the body has ended early, or the stream was dropped.
     fn take(&mut self, remaining: &mut u64) -> impl Stream<Item = Bytes> {
         stream::unfold((self, remaining), async |(body, remaining)| {
             if *remaining == 0 {
@@ -135,7 +140,7 @@ pub(super) async fn on_call_with_bytes(
     let is_trusted = is_trusted(caller, context)?;
     let Permits { trusted, guests } = &context.pushing;
     let pool = if is_trusted { trusted } else { guests };
-    // In an open network, a key costs nothing.
+    // In an open network anybody can make new keys, so callers are told apart by their addresses.
     let client = match head.peer_addr {
         Some(address) if !context.is_closed => Client::at(address.ip()),
         Some(_) | None => Client::Node(caller.id),
@@ -199,6 +204,7 @@ impl Received {
                 continue;
             }
             let mut remaining = pushed_length(*piece).ok_or(ReceiveError::WrongBytes)?;
+            // The core sees `has_bytes` only for the pieces that were stored.
             piece.has_bytes = false;
             if let Some(sender) = sender {
                 let receiving = store.receive_push(sender, *piece, body.take(&mut remaining));
@@ -214,7 +220,8 @@ impl Received {
                     Err(error) => return Err(error),
                 }
             }
-            // A sender reads no answer before it has sent everything.
+            // Skip the bytes that were not stored. A sender reads no answer before it has sent
+            // everything.
             body.take(&mut remaining).count().await;
             if remaining > 0 {
                 return Err(ReceiveError::Ended);
@@ -243,52 +250,69 @@ impl Received {
         self.failed.push((index, state));
     }
 
-    /// Completes the core's `answer`, and lets the pieces go when they no longer need protection.
+    /// Returns the core's `answer`, in which the pieces that could not be stored are marked as
+    /// failed.
+    ///
+    /// Also ends the protection of the stored pieces: after [`RECORD_WAIT`] for the blocks of plain
+    /// writes, and otherwise now. If the core has refused anything, a repair round checks the
+    /// blocks, because they may be surplus copies.
     fn conclude(
         self,
         mut answer: Result<Envelope<Answer>, Problem>,
         context: &PeerContext,
     ) -> Result<Envelope<Answer>, Problem> {
-        let mut are_all_taken = answer.is_ok();
-        if let Ok(Envelope { body, .. }) = &mut answer
-            && let Answer::Pin(pins) = body
-        {
-            let is_refusal =
-                |state: &PinState| matches!(state, PinState::NoRoom | PinState::Failed);
-            are_all_taken = !pins.states.iter().any(is_refusal);
-            // A shard that was here already may be the very one that has refused the pushed one.
-            for &(index, failure) in &self.failed {
-                if let Some(state) = pins.states.get_mut(index)
-                    && *state != PinState::Held(Piece::Whole)
-                {
-                    *state = failure;
+        match &mut answer {
+            Ok(Envelope {
+                body: Answer::Pin(pins),
+                ..
+            }) => {
+                let is_refusal =
+                    |state: &PinState| matches!(state, PinState::NoRoom | PinState::Failed);
+                if pins.states.iter().any(is_refusal) {
+                    self.reconsider_blocks(context);
                 }
+                self.mark_failures(&mut pins.states);
             }
-        } else if are_all_taken {
-            drop(threads::spawn(async move {
+            Ok(_) => drop(threads::spawn(async move {
                 sleep(RECORD_WAIT).await;
                 drop(self);
-            }));
-            return answer;
-        }
-
-        if !are_all_taken {
-            for hash in self.blocks {
-                context.driver.reconsider_later(hash, &context.tasks);
-            }
+            })),
+            Err(_) => self.reconsider_blocks(context),
         }
         answer
     }
+
+    /// Replaces the states of the pieces that could not be stored, unless this node has the whole
+    /// block. A shard that the core reports as held does not count, because it may be the very one
+    /// that conflicts with the pushed shard.
+    fn mark_failures(&self, states: &mut [PinState]) {
+        for &(index, failure) in &self.failed {
+            if let Some(state) = states.get_mut(index)
+                && *state != PinState::Held(Piece::Whole)
+            {
+                *state = failure;
+            }
+        }
+    }
+
+    /// Asks for a repair round of each block of which a piece was stored.
+    fn reconsider_blocks(&self, context: &PeerContext) {
+        for &hash in &self.blocks {
+            context.driver.reconsider_later(hash, &context.tasks);
+        }
+    }
 }
 
-/// Returns the member id of `caller`, if it may make this node store the bytes of `request`.
+/// Returns the member id of `caller`, or `None` if it may not make this node store the bytes of
+/// `request`.
 async fn admitted_sender(
     request: &Request,
     caller: NodeId,
     is_trusted: bool,
     context: &PeerContext,
 ) -> Option<NodeId> {
-    // The usual case needs no question to the core. Only a shard is stored with its sender's id.
+    // A trusted peer may always push whole blocks, so the core need not be asked. Its key can stand
+    // in for its member id, because only a shard is stored with its sender's id.
     if is_trusted && request.pieces().iter().all(|it| it.piece == Piece::Whole) {
         return Some(caller);
     }

@@ -93,6 +93,7 @@ impl AddressBook {
             });
         }
         if let Some(mut lookup) = self.join_lookup(name, look_up) {
+            // Whether the lookup ends in time or not, the entry then has the best known addresses.
             drop(timeout_at(lookup.began + LOOKUP_WAIT, lookup.end.changed()).await);
         }
 
@@ -106,8 +107,8 @@ impl AddressBook {
         })
     }
 
-    /// Returns the lookup of a remembered name that is under way. If there is none, spawns
-    /// `look_up` as that.
+    /// Returns the lookup of `name` that is under way. If there is none, starts `look_up` in a task
+    /// and returns that. Returns `None` if the name is not remembered.
     fn join_lookup(
         &self,
         name: &str,
@@ -116,6 +117,7 @@ impl AddressBook {
         let mut entries = self.entries.lock();
         let entry = entries.get_mut(name)?;
         entry.used = Instant::now();
+        // `has_changed` fails once the sender is dropped, which is when the lookup has ended.
         if let Some(lookup) = &entry.lookup
             && lookup.end.has_changed().is_ok()
         {
@@ -133,7 +135,8 @@ impl AddressBook {
         Some(entry.lookup.insert(Lookup { began, end }).clone())
     }
 
-    /// Records the result of a lookup. No `addresses` mean that it has failed.
+    /// Records the result of a lookup. If `addresses` is empty, the lookup has failed, and the
+    /// earlier addresses stay.
     fn on_lookup(&self, name: &str, addresses: Vec<SocketAddr>) {
         let mut entries = self.entries.lock();
         let Some(entry) = entries.get_mut(name) else {

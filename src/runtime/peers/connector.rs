@@ -130,6 +130,7 @@ impl Dialer {
             return Err(io::ErrorKind::NetworkUnreachable.into());
         }
         let name = http::host_and_port(url);
+        // Without a key to check, a remembered address could lead to another node unnoticed.
         if expected.is_none() {
             return connect_at(tls, &net::resolve(&name).await?, expected).await;
         }
@@ -146,8 +147,8 @@ impl Dialer {
                 Ok(stream)
             }
             Err(error) if resolved.is_current => Err(error),
-            // The error may be `AnotherNode`, which would mean that the expected node was replaced.
-            // But it may only have moved.
+            // The address may be outdated, so hide the error. If it were `AnotherNode`, the core
+            // would conclude that the expected node was replaced, although it may only have moved.
             Err(_) => Err(io::Error::new(
                 io::ErrorKind::HostUnreachable,
                 "the node's name does not resolve, and it is not at its last address",

@@ -78,7 +78,8 @@ impl Push {
         pieces.iter().map(|piece| piece.size).sum::<u64>() > SMALL
     }
 
-    /// Makes the call, and returns its answer.
+    /// Makes the call, and returns its answer. A call for pins fails with [`CallError::Busy`] if it
+    /// is still running [`GRACE`] after the uploads of its blocks have ended.
     pub(super) async fn send(self, clients: Rc<Clients>) -> Result<Envelope<Answer>, CallError> {
         let Self {
             target,
@@ -86,14 +87,14 @@ impl Push {
             sources,
         } = self;
         let is_for_pins = request.body.kind() == Kind::Pin;
-        let outlasts_uploads = async {
+        let grace_after_uploads = async {
             join_all(sources.iter().flatten().map(PushSource::upload_ended)).await;
             sleep(GRACE).await;
         };
         tokio::select! {
             biased;
             result = call(&clients, &target, request, &sources) => result,
-            () = outlasts_uploads, if is_for_pins => Err(CallError::Busy),
+            () = grace_after_uploads, if is_for_pins => Err(CallError::Busy),
         }
     }
 }
@@ -139,7 +140,8 @@ async fn call(
         .map_err(malformed)
 }
 
-/// Returns the length and the chunks of the body of a call.
+/// Returns the length and the chunks of the body of a call. The message in it has `has_bytes` only
+/// for the pieces whose source could be opened.
 async fn body(
     mut request: Envelope<Request>,
     sources: &[Option<PushSource>],

@@ -233,16 +233,14 @@ impl Chunk {
     }
 }
 
-/// Returns where a chunk of at most `size` bytes ends. If it can, it ends with a stripe, because a
-/// stripe that two chunks share is fetched twice.
+/// Returns the end of the chunk that begins at `start` and has at most `size` bytes. The end is
+/// rounded down to the boundary of a stripe, unless the chunk would then be empty. A stripe that
+/// two chunks share would be fetched twice.
 fn end_of_chunk(start: u64, size: u64) -> u64 {
     let end = start + size;
-    let end_of_stripe = Stripe::start_of(Stripe::covering(&(end..end)).start);
-    if end_of_stripe > start {
-        end_of_stripe
-    } else {
-        end
-    }
+    let stripe_at_end = Stripe::covering(&(end..end)).start;
+    let boundary = Stripe::start_of(stripe_at_end);
+    if boundary > start { boundary } else { end }
 }
 
 /// Runs `work` as a task on this thread, until it ends or the returned handle is dropped.

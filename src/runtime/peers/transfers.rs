@@ -198,6 +198,8 @@ impl Transfers {
     /// Returns the queue of the worker with the fewest unfinished orders. Among equals it is the
     /// first, so that a quiet node uses few connections. A worker that has crashed comes last.
     fn shortest_queue(&self) -> WorkerQueue {
+        // Each unfinished order holds a clone of its queue, so the reference count gives their
+        // number.
         let shortest = self
             .queues
             .iter()
@@ -522,7 +524,7 @@ async fn fetch_large(
     let incoming = spawn_blocking(move || store.incoming(hash, size));
     let incoming = incoming.await.map_err(|_| FetchError::Local)?;
     let incoming = incoming.map_err(|error| local(missing, &error))?;
-    incoming.comes_from(route.holder.id);
+    incoming.set_holder(route.holder.id);
 
     loop {
         let part = match incoming.next() {
@@ -555,7 +557,7 @@ async fn fetch_large(
         tokio::select! {
             fetched = fetching => fetched?,
             // The download is no longer of use. The next round finds out why.
-            () = incoming.pointless() => {}
+            () = incoming.until_over() => {}
         }
     }
 }
@@ -582,20 +584,21 @@ async fn fetch_range(
         return join_range(shards, missing, part).await;
     }
 
-    // The error to report if the body has too few bytes.
-    let cut = Cell::new(FetchError::ShortBody);
+    // The stream cannot yield an error, so it leaves here why it has ended early.
+    let cause_of_end = Cell::new(FetchError::ShortBody);
     let chunks = stream::unfold((response, pace), async |(mut response, mut pace)| {
-        let chunk = next(&mut response, &mut pace)
-            .await
-            .unwrap_or_else(|silence| {
-                cut.set(silence);
-                None
-            })?;
+        let chunk = match next(&mut response, &mut pace).await {
+            Ok(chunk) => chunk?,
+            Err(error) => {
+                cause_of_end.set(error);
+                return None;
+            }
+        };
         shards.store.received(chunk.len());
         Some((chunk, (response, pace)))
     });
     let received = part.receive(chunks).await;
-    received.map_err(|error| failure_of(missing, error, cut.get()))
+    received.map_err(|error| failure_of(missing, error, cause_of_end.get()))
 }
 
 /// Decodes the beginning of `part`, a range of a large block, from shards, and writes it. The

@@ -67,6 +67,7 @@ impl Idle {
 
 /// Frees the buffers that no read has needed since the last call.
 pub(crate) fn free_unneeded() {
+    // With two statements, the lock is released before the memory is freed.
     let unneeded = IDLE.lock().take_unneeded();
     drop(unneeded);
 }

@@ -46,7 +46,8 @@ pub(crate) struct Excerpt {
 }
 
 impl Medium {
-    /// Returns whether this is a file that is known not to have that length.
+    /// Returns whether this is a file whose length differs from `length`. Returns false for an
+    /// object, and if the length cannot be read.
     pub(crate) fn has_other_length_than(&self, length: u64) -> bool {
         match self {
             Self::File(file, _) => file.length().is_ok_and(|actual| actual != length),

@@ -177,8 +177,9 @@ pub(crate) fn adopt_file(
     let expected_size = suspect.map(|suspect| suspect.size).or(stated_size);
     let shard = reading(|| shared.view()?.shard_in_file(hash)).map_err(io::Error::other)?;
     let shard_size = shard.and_then(|(striping, _)| striping.shard_size());
-    // The length of a file gives the size of its block, unless the tree is cut off. The size of a
-    // suspect may come from such a length, so the size that a record states is tried too.
+    // Collect the sizes that the block may have. The length of the file gives the size, unless the
+    // tree is cut off. The size of a suspect may come from such a length, so the sizes that a
+    // record or a listed shard states are tried too.
     let candidates = [
         expected_size,
         stated_size,
@@ -195,15 +196,11 @@ pub(crate) fn adopt_file(
     let has_never_failed = suspect.is_none_or(|suspect| {
         suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id
     });
+    let may_skip_hashing = disk.is_further() && has_never_failed;
+    let has_right_length =
+        |size: u64| expected_size == Some(size) && tree::file_length(size) == length;
     let size = match sizes[..] {
-        [size]
-            if disk.is_further()
-                && has_never_failed
-                && expected_size == Some(size)
-                && tree::file_length(size) == length =>
-        {
-            size
-        }
+        [size] if may_skip_hashing && has_right_length(size) => size,
         _ => verify_and_sync(disk, hash, &sizes, &file)?,
     };
 
@@ -258,7 +255,7 @@ fn has_tree(file: &DiskFile, size: u64, nodes: &[u8]) -> bool {
     file.read_exact_at(size, &mut stored).is_ok() && stored == nodes
 }
 
-/// Runs [`adopt_file`] in a running store.
+/// Runs [`adopt_file`] on the blocking pool, and guards the block against deletion meanwhile.
 pub(crate) async fn prepare_adoption(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,

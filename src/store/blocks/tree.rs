@@ -159,8 +159,9 @@ impl<W: Write> TreeHasher<W> {
     }
 }
 
-/// Hashes a block of `size` bytes and several groups. Returns its hash, and the nodes of its tree.
-/// Also passes each chunk that it reads, with its offset, to `on_chunk`. Blocks the thread.
+/// Hashes a block of `size` bytes, which must be longer than one group. Returns its hash, and the
+/// nodes of its tree. Also passes each chunk that it reads, with its offset, to `on_chunk`. Blocks
+/// the thread.
 pub(crate) fn compute(
     data: &dyn ReadAt,
     size: u64,
@@ -206,6 +207,8 @@ impl Verifier {
                 let ([left, right], []) = bytes.as_chunks() else {
                     return false;
                 };
+                // The left child comes next, so it is pushed last. A child outside the range is not
+                // in the encoding.
                 if has_right {
                     self.expected.push(*right);
                 }
@@ -227,6 +230,11 @@ impl Verifier {
         expected == Some(actual)
     }
 
+    /// Passes over the next item, which must be a group, without verifying it.
+    fn skip_group(&mut self) {
+        self.expected.pop();
+    }
+
     /// Fails with [`io::ErrorKind::InvalidData`] unless the verifier [accepts](Self::accepts)
     /// `bytes`.
     fn check(&mut self, item: &BaoChunk, bytes: &[u8]) -> io::Result<()> {
@@ -246,8 +254,7 @@ pub(crate) fn are_nodes_right(hash: ContentHash, size: u64, nodes: &[u8]) -> boo
     let mut verifier = Verifier::new(hash);
     for item in shape.ranges_pre_order_chunks_iter_ref(&everything, 0) {
         let BaoChunk::Parent { node, .. } = item else {
-            // The groups are not checked.
-            verifier.expected.pop();
+            verifier.skip_group();
             continue;
         };
         let pair = shape
@@ -283,8 +290,8 @@ pub(crate) fn bytes_below(node: TreeNode) -> Range<u64> {
     chunks.start.to_bytes()..chunks.end.to_bytes()
 }
 
-/// Returns the length of the proof with which the encoding of `range` begins, as far as the
-/// encoding of the preceding bytes has it too. It consists of the tree nodes above both ranges.
+/// Returns how many bytes at the start of the encoding of `range` are also in the encoding of the
+/// bytes before `range`. These are the tree nodes above both ranges.
 pub(crate) fn proof_shared_with_earlier_bytes(size: u64, range: &Range<u64>) -> usize {
     let chunks = chunks(range);
     let shared_nodes = BaoTree::new(size, BAO_GROUP)
@@ -325,7 +332,8 @@ impl Tree<'_> {
     /// Appends the Bao encoding of whole `groups` to `output`. Fails at the first node or group
     /// that cannot be read or does not match the hash, without appending it.
     ///
-    /// A group is not hashed if `is_intact`, which gets its offset and its bytes, vouches for it.
+    /// `is_intact` gets the offset and the bytes of each group. If it returns true, the group is
+    /// not hashed.
     pub(crate) fn append_encoding(
         self,
         data: &dyn ReadAt,
@@ -346,7 +354,7 @@ impl Tree<'_> {
                 BaoChunk::Leaf { start_chunk, .. } => {
                     data.read_exact_at(start_chunk.to_bytes(), bytes)?;
                     if is_intact(start_chunk.to_bytes(), bytes) {
-                        verifier.expected.pop();
+                        verifier.skip_group();
                         return Ok(());
                     }
                 }
@@ -433,6 +441,7 @@ pub fn decode(
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         verifier.check(&item, bytes)?;
         if matches!(item, BaoChunk::Leaf { .. }) {
+            // Move the group to the front, over bytes that are verified already.
             encoded.copy_within(place, decoded_length);
             decoded_length += item.size();
         }

@@ -180,8 +180,8 @@ impl Store {
 }
 
 impl Shared {
-    /// Waits while `bytes` of blocks do not fit into the data folder, and a trim is about to give
-    /// room back.
+    /// Waits until `bytes` of blocks fit into the data folder, but only while a trim is expected,
+    /// and at most for [`WAIT_LIMIT`]. The bytes may still not fit afterwards.
     pub(crate) async fn await_trim(&self, bytes: u64) -> io::Result<()> {
         let began = Instant::now();
         while self.expects_trim() && !self.room_for(bytes)? && began.elapsed() < WAIT_LIMIT {

@@ -27,10 +27,11 @@ pub(crate) fn of(bytes: &[u8]) -> u64 {
     checksum_with_params(*NVME, bytes)
 }
 
-/// Returns the checksum of earlier bytes that have the checksum `earlier`, followed by `bytes`. The
-/// checksum of no bytes is 0.
+/// Continues a checksum: `earlier` is that of some bytes, and the result is that of those bytes
+/// followed by `bytes`. Begin with 0, which is the checksum of no bytes.
 pub(crate) fn extend(earlier: u64, bytes: &[u8]) -> u64 {
     let mut parameters = *NVME;
+    // Undo the final XOR, which gives the state that the computation had after the earlier bytes.
     parameters.init_algorithm = earlier ^ parameters.xorout;
     checksum_with_params(parameters, bytes)
 }

@@ -21,7 +21,7 @@ pub(crate) const PAGE: usize = 4096;
 pub(super) fn write(file: &File, offset: u64, bytes: &[u8]) -> io::Result<()> {
     let (pages, rest) = bytes.split_at(bytes.len() / PAGE * PAGE);
 
-    // Direct I/O needs an aligned address. Pages that have none are copied.
+    // Direct I/O needs an aligned address, so pages at any other address are copied first.
     let mut copy;
     let mut aligned = pages;
     if pages.as_ptr().align_offset(PAGE) != 0 {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use gossip_cdn_platform::file::Locked;
 use parking_lot::Mutex;
 
 use super::chores::Chores;
@@ -21,7 +22,6 @@ use super::{DiskId, DiskReport, DiskState, DiskUsage, marker};
 use crate::database::health::is_full;
 use crate::folder::faults::Faults;
 use crate::{FileSystem, Reserve};
-use gossip_cdn_platform::file::Locked;
 
 /// How many threads read and write the files of a disk. A guess: enough for the queue of a disk
 /// that spins.

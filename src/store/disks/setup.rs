@@ -347,6 +347,7 @@ impl Shared {
             }
         }
         let usage = self.usage_of(disk);
+        // Trashed bytes can be given up, and so need no room.
         if room_elsewhere + usage.trashed_bytes < usage.bytes {
             return Err(DiskError::new(
                 &disk.path,

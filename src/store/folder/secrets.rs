@@ -59,7 +59,8 @@ impl EncryptedFolder {
     }
 }
 
-/// Returns the bytes to store for the value `name` in [`tables::META`].
+/// Returns the bytes to store for the value `name` in [`tables::META`]. Only the [`SECRET_VALUES`]
+/// are encrypted, and only if `keys` has a current key.
 pub(crate) fn encode(keys: &FolderKeys, name: &str, value: &[u8]) -> Vec<u8> {
     if SECRET_VALUES.contains(&name) {
         keys.encrypt(name, value)
@@ -68,7 +69,8 @@ pub(crate) fn encode(keys: &FolderKeys, name: &str, value: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Returns the value `name` of [`tables::META`] that is stored as these bytes.
+/// Undoes [`encode`]: returns the plain form of the value `name`, whose bytes in [`tables::META`]
+/// are `stored`.
 pub(crate) fn decode(keys: &FolderKeys, name: &str, stored: &[u8]) -> Result<Vec<u8>, Error> {
     if !SECRET_VALUES.contains(&name) {
         return Ok(stored.to_vec());
@@ -82,8 +84,8 @@ pub(crate) fn decode(keys: &FolderKeys, name: &str, stored: &[u8]) -> Result<Vec
 }
 
 impl View {
-    /// Returns one of the [`SECRET_VALUES`]. A value whose key is missing counts as absent if the
-    /// `options` give it up.
+    /// Reads and decrypts one of the [`SECRET_VALUES`]. If its key is missing, this fails, or
+    /// returns `None` if [`Options::sets_keys_aside`] is set.
     pub(crate) fn secret_value(
         &self,
         options: &Options,
@@ -99,7 +101,8 @@ impl View {
         decode(keys, name, row.value()).map(Some)
     }
 
-    /// Like [`Self::secret_value`], for JSON. An absent value is the default.
+    /// Reads one of the [`SECRET_VALUES`] with [`Self::secret_value`], and parses it as JSON.
+    /// Returns the default if the value is absent.
     pub(crate) fn secret_json<T: DeserializeOwned + Default>(
         &self,
         options: &Options,
@@ -112,27 +115,28 @@ impl View {
     }
 }
 
-/// Returns the key that opens `stored`, if it is not among `keys`.
+/// Returns the id of the key with which `stored` is encrypted, if `keys` lacks that key. Returns
+/// `None` if `stored` can be read.
 fn missing_key(keys: &FolderKeys, stored: &[u8]) -> Option<DataKeyId> {
     FolderKeys::key_of(stored).filter(|id| !keys.contains(*id))
 }
 
-/// Fails if the file in `dir` names a key that the `options` lack. Only reads.
+/// Fails with [`OpenError::WrongSecret`] if `encryption.json` in `dir` names a key that the
+/// `options` lack, unless they set such keys aside or the folder has no store yet. Writes nothing.
 pub(crate) fn check_file(dir: &Path, options: &Options) -> Result<(), OpenError> {
-    match EncryptedFolder::read(dir) {
-        Some(folder)
-            if !options.folder_keys.contains(folder.key)
-                && options.sets_keys_aside.is_none()
-                && !Store::is_new(dir) =>
-        {
-            Err(folder.refusal(dir))
-        }
-        Some(_) | None => Ok(()),
+    let Some(folder) = EncryptedFolder::read(dir) else {
+        return Ok(());
+    };
+    let has_key = options.folder_keys.contains(folder.key);
+    if has_key || options.sets_keys_aside.is_some() || Store::is_new(dir) {
+        return Ok(());
     }
+    Err(folder.refusal(dir))
 }
 
-/// Returns the error for a database with values that the `options` cannot open. If they give those
-/// values up, saves them as files instead.
+/// Looks for [`SECRET_VALUES`] that are encrypted with a key that the `options` lack. If
+/// [`Options::sets_keys_aside`] is set, copies each to a file in that folder. Otherwise returns the
+/// error with which the opening must fail.
 pub(crate) fn check_values(
     dir: &Path,
     view: &View,
@@ -154,7 +158,8 @@ pub(crate) fn check_values(
     Ok(None)
 }
 
-/// Makes the file in `dir` describe the values that were just written for `identity`.
+/// Updates `encryption.json` in `dir`, so that it names the current key and the node `identity`.
+/// Removes the file if the folder is not encrypted.
 pub(crate) fn update_file(dir: &Path, identity: &Identity, keys: &FolderKeys) -> io::Result<()> {
     let path = dir.join(FILE_NAME);
     let (Some(key), Some(credentials)) = (keys.current(), &identity.node_credentials) else {
@@ -175,6 +180,7 @@ pub(crate) fn update_file(dir: &Path, identity: &Identity, keys: &FolderKeys) ->
     save(path, &checked_json::to_vec(&folder)?)
 }
 
+/// Replaces the file at `path` atomically, and creates its folder if necessary.
 fn save(path: PathBuf, bytes: &[u8]) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         make_dir(parent)?;
@@ -190,7 +196,9 @@ pub(crate) fn is_key_exposed(
     keys: &FolderKeys,
 ) -> Result<bool, Error> {
     let stored = view.get(tables::META, tables::SECRET)?;
-    Ok(keys.current().is_none() || stored.is_some_and(|row| row.value() == identity.secret))
+    let is_stored_plain = stored.is_some_and(|row| row.value() == identity.secret);
+    let will_be_stored_plain = keys.current().is_none();
+    Ok(is_stored_plain || will_be_stored_plain)
 }
 
 impl Store {

@@ -93,8 +93,8 @@ impl Decoder {
     }
 
     /// Takes the next `chunks` of the encoding, and verifies as many items as it can. Adds the
-    /// nodes to `tree`, and returns the groups. `is_wanted` is asked before the group at each
-    /// offset.
+    /// nodes to `tree`. Returns the groups, and why it has stopped. It stops before a group if
+    /// `is_wanted` returns false for its offset.
     pub(super) fn decode(
         &mut self,
         chunks: Vec<Bytes>,
@@ -148,6 +148,7 @@ impl Decoder {
                 let verified = output.len();
                 self.take(size, |bytes| output.extend_from_slice(bytes));
                 if !self.verifier.accepts(&item, &output.as_ref()[verified..]) {
+                    // Remove the wrong group from the output.
                     output.split_off(verified);
                     return Err(Stop::Mismatch(GROUP));
                 }

@@ -116,8 +116,8 @@ impl RemoteObject {
         })
     }
 
-    /// Returns the unverified nodes of the block's Merkle tree, or none if it is too short to have
-    /// one. Fails like [`Self::read`].
+    /// Returns the unverified nodes of the block's Merkle tree. The result is empty if the block is
+    /// too short to have a tree. Fails like [`Self::read`].
     pub(crate) async fn tree(&self) -> io::Result<Excerpt> {
         if !tree::is_stored(self.size) {
             return Ok(Excerpt::default());

@@ -237,7 +237,7 @@ impl Offloader {
             file.append(read_verified(reader.clone(), range).await?)
                 .await?;
         }
-        // The block has its row already.
+        // The new row is dropped, because the database lists the block already.
         file.finish().await.map(drop)
     }
 

@@ -8,7 +8,8 @@ use super::{CACHE_MARGIN, cache_margin};
 use crate::Shared;
 use crate::disks::DiskId;
 
-/// A write needs a disk's margin divided by this, because not all writes reserve their bytes.
+/// Even if only the reserved bytes have to fit, a disk keeps its margin divided by this free,
+/// because not all writes reserve their bytes.
 const URGENT_DIVISOR: u64 = 4;
 
 /// What has to fit, from the most to the least.
@@ -34,7 +35,8 @@ pub(crate) enum Place {
 }
 
 impl Shared {
-    /// Returns how many bytes each place lacks for `need`. Returns nothing if there is no trash.
+    /// Returns how many bytes each place lacks for `need`, leaving out the places that lack none.
+    /// The result is empty if the trash is empty.
     pub(crate) fn shortages(&self, need: Need) -> BTreeMap<Place, u64> {
         let mut shortages = BTreeMap::new();
         if self.usage.lock().trash.is_empty() {
@@ -50,16 +52,18 @@ impl Shared {
             URGENT_DIVISOR
         };
 
+        // The storage limit.
         if let Some(limit) = self.options.space {
             let local = self.local_bytes();
             let excess = (local.kept + local.trashed + booked - duplicates).saturating_sub(limit);
             shortages.insert(Place::Anywhere, excess.min(local.trashed));
         }
+        // The data folder. With further disks, the reserved bytes go to those instead.
         if let Ok(disk) = self.file_system() {
             let unavailable = disk.unavailable_to_blocks();
             let margin = CACHE_MARGIN.min(disk.size.saturating_sub(unavailable) / 8);
-            let needed =
-                unavailable.saturating_add(if self.disks.has_further() { 0 } else { booked });
+            let booked_here = if self.disks.has_further() { 0 } else { booked };
+            let needed = unavailable.saturating_add(booked_here);
             let free = disk.free + self.evictable_in_folder();
             // The pages of removed rows are reused, or are about to go back to the file system.
             let free_pages = self.freed.load(Ordering::Relaxed);
@@ -67,6 +71,8 @@ impl Shared {
                 .saturating_add(margin / divisor)
                 .saturating_sub(free + free_pages);
             shortages.insert(Place::Folder, lacking);
+
+            // A new file cannot use those pages yet, so the urgent margin must fit without them.
             let lacking = needed
                 .saturating_add(margin / URGENT_DIVISOR)
                 .saturating_sub(free);
@@ -75,6 +81,7 @@ impl Shared {
                 lacking.min(self.trashed_in_folder()),
             );
         }
+        // The further disks. Any of them may get all reserved bytes.
         for (disk, usage, _) in self.writable_disks() {
             let room = disk.room_soon(usage);
             let needed = cache_margin(usage, room) / divisor + booked;

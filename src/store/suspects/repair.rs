@@ -205,7 +205,8 @@ impl Suspect {
         let _guard = BlockGuard::new(&self.shared, self.hash);
         let mut booking = Booking::new(&self.shared);
         let mut result = booking.extend(self.row.size).await;
-        // A small block takes the place of the suspect within the database.
+        // A small block needs no booking, because it takes the place of the suspect within the
+        // database.
         if result.is_ok() || self.row.size <= INLINE_MAX as u64 {
             result = self.write(self.begin_beside(), &read).await;
         }

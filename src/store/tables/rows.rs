@@ -286,7 +286,7 @@ pub(crate) fn rebuild_derived_rows(
         let page = records_from(&view, &start)?;
 
         let rows = memtables.change(0, begin_read)?;
-        // No value with keys is written.
+        // This batch writes no secret value, so it needs no real keys.
         let keys = Default::default();
         let mut batch = Batch::new(rows, &guards, hasher, &trash, &keys, usage, BTreeSet::new());
         for (key, record) in &page {

@@ -16,6 +16,7 @@ use crate::{Store, reading, tables};
 
 type Prefix = [u8; 20];
 
+/// Returns the beginning of a key: the owner, the size and the stamp of the upload.
 fn prefix(owner: OwnerId, size: u64, written: Stamp) -> Prefix {
     let rest: [u8; 16] = tables::join(&size.to_be_bytes(), &written.0.to_be_bytes());
     tables::join(&owner.0.to_be_bytes(), &rest)
@@ -32,8 +33,8 @@ fn prefix_of(blob: BlobId, version: &Version) -> Option<Prefix> {
     ))
 }
 
-/// Returns the keys of a record in the index of encrypted files. What a site keeps for itself is no
-/// such file.
+/// Returns the keys that a record has in [`tables::ENCRYPTED_SIZES`]: one for each encrypted
+/// version, except for the objects of a site's releases.
 pub(crate) fn encrypted_keys(blob: BlobId, record: &Record) -> Vec<[u8; 36]> {
     let mut keys = Vec::new();
     for version in record.versions() {
@@ -50,7 +51,8 @@ pub(crate) fn encrypted_keys(blob: BlobId, record: &Record) -> Vec<[u8; 36]> {
     keys
 }
 
-/// Returns the key of an entry in the index of the trash, if it belongs there.
+/// Returns the key of an entry in [`tables::TRASH_SIZES`]. Returns `None` unless the entry is
+/// listed, and its file was private.
 pub(crate) fn trash_key(row: &EntryRow) -> Option<[u8; 34]> {
     let prefix = prefix_of(row.entry.blob, &row.entry.version)?;
     (row.is_listed && !row.entry.was_public).then(|| tables::join(&prefix, &row.key()))
@@ -77,6 +79,7 @@ impl Store {
         stamp: Stamp,
         limit: usize,
     ) -> Result<Vec<BlobId>, StoreError> {
+        // The greatest suffix makes the range begin after the files that have `stamp` itself.
         let first: [u8; 36] = tables::join(&prefix(owner, size, stamp), &[u8::MAX; 16]);
         let last: [u8; 36] = tables::join(&prefix(owner, size, Stamp(u64::MAX)), &[u8::MAX; 16]);
         reading(|| {
@@ -102,6 +105,7 @@ impl Store {
         stamp: Stamp,
         limit: usize,
     ) -> Result<Vec<TrashEntry>, StoreError> {
+        // The greatest suffix makes the range begin after the entries that have `stamp` itself.
         let first: [u8; 34] = tables::join(&prefix(owner, size, stamp), &[u8::MAX; 14]);
         let last: [u8; 34] = tables::join(&prefix(owner, size, Stamp(u64::MAX)), &[u8::MAX; 14]);
         reading(|| {

@@ -51,12 +51,13 @@ impl KnownEmptyings {
         Ok(known)
     }
 
-    /// Returns whether the owner has given up this entry, which has the number `serial`.
-    pub(crate) fn cover(&self, entry: &TrashEntry, serial: u64) -> bool {
+    /// Returns whether any known emptying gives up this entry, which has the number `serial`.
+    pub(crate) fn covers(&self, entry: &TrashEntry, serial: u64) -> bool {
         self.list.read().iter().any(|known| {
             let learned = known.learned.unwrap_or_default();
-            let is_earlier = serial < known.serial || known.emptying.may_follow(entry, learned);
-            is_earlier
+            let precedes_emptying =
+                serial < known.serial || known.emptying.may_follow(entry, learned);
+            precedes_emptying
                 && known.owners.contains(&entry.blob.owner())
                 && known.emptying.path.contains(&entry.name())
         })
@@ -74,8 +75,8 @@ impl KnownEmptyings {
 }
 
 impl Store {
-    /// Reads the emptyings of all owners from their records. `now` is the network's time, if that
-    /// is known.
+    /// Reads the emptyings of all owners from their records. If they have changed, stores the new
+    /// list and schedules a sweep. `now` is the network's time, if that is known.
     pub(super) async fn learn_emptyings(&self, now: Option<WallTime>) -> Result<(), StoreError> {
         let known = &self.shared.trash.emptyings;
         let _learning = known.learning.lock().await;
@@ -96,7 +97,8 @@ impl Store {
         for owner in all_owners {
             let record = self.blob(Emptyings::blob(owner))?.unwrap_or_default();
             for emptying in Emptyings::of(&record).0 {
-                let owners = self.shared.trash_of(owner);
+                let owners = self.shared.trash_owners_for(owner);
+                // An emptying that was known before keeps the moment at which it was learned.
                 let earlier = before
                     .iter()
                     .find(|old| old.emptying == emptying && old.owners == owners);
@@ -119,25 +121,25 @@ impl Store {
         self.put_meta(tables::EMPTYINGS, &list).await
     }
 
-    /// Removes the entries that the known emptyings cover, as far as no backup needs them.
+    /// Removes the entries that the known emptyings cover. A queue stays scheduled for the next
+    /// call if its sweep fails, or stops at the entries that a running backup may need.
     pub(super) async fn sweep_emptied(&self) -> Result<(), StoreError> {
         let unswept = &self.shared.trash.emptyings.unswept;
         let queues = std::mem::take(&mut *unswept.lock());
         let mut result = Ok(());
         for (queue, first) in queues {
-            let held = self.shared.trash.holds.lock().backup_since(queue.owner);
-            let rest = match self
-                .sweep_queue(queue, first, held.unwrap_or(u64::MAX))
-                .await
-            {
-                Ok(()) => held,
+            let first_held = self.shared.trash.holds.lock().backup_since(queue.owner);
+            let end = first_held.unwrap_or(u64::MAX);
+            let resume_at = match self.sweep_queue(queue, first, end).await {
+                Ok(()) => first_held,
                 Err(error) => {
                     result = Err(error);
                     Some(first)
                 }
             };
-            if let Some(rest) = rest {
-                unswept.lock().entry(queue).or_insert(rest);
+            if let Some(serial) = resume_at {
+                // If a new emptying has scheduled the whole queue meanwhile, that takes precedence.
+                unswept.lock().entry(queue).or_insert(serial);
             }
         }
         result
@@ -156,8 +158,8 @@ impl Store {
             let search = self
                 .shared
                 .run_reading(move |shared| shared.emptied_entries(queue, first, end));
-            let keys;
-            (keys, first) = search.await?;
+            let (keys, next) = search.await?;
+            first = next;
             if !keys.is_empty() {
                 self.shared.remove_entries(keys).await?;
             }
@@ -177,12 +179,12 @@ impl Shared {
     ) -> Result<(Vec<EntryKey>, u64), Error> {
         let view = self.view()?;
         let mut keys = Vec::new();
-        for row in view.entries(queue, first)? {
+        for row in view.queue_entries(queue, first)? {
             let row = row?;
             if row.serial >= end || keys.len() == AT_ONCE {
                 return Ok((keys, row.serial));
             }
-            if self.trash.emptyings.cover(&row.entry, row.serial) {
+            if self.trash.emptyings.covers(&row.entry, row.serial) {
                 keys.push(row.key());
             }
         }

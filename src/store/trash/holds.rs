@@ -35,7 +35,8 @@ struct ActiveHold {
 }
 
 impl Holds {
-    fn on(&self, owner: Option<OwnerId>) -> impl Iterator<Item = &ActiveHold> {
+    /// Returns the holds on the files of `owner`.
+    fn of_owner(&self, owner: Option<OwnerId>) -> impl Iterator<Item = &ActiveHold> {
         self.0
             .values()
             .filter(move |active| active.owners.contains(&owner))
@@ -47,21 +48,21 @@ impl Holds {
 
     /// Returns whether there is any hold on the files of `owner`.
     pub(crate) fn has_any(&self, owner: Option<OwnerId>) -> bool {
-        self.on(owner).next().is_some()
+        self.of_owner(owner).next().is_some()
     }
 
     /// Returns the number of the first entry of `owner` that a backup may need, if one is running.
     pub(crate) fn backup_since(&self, owner: Option<OwnerId>) -> Option<u64> {
         let backups = self
-            .on(owner)
+            .of_owner(owner)
             .filter(|active| active.hold == TrashHold::Backup);
         backups.map(|active| active.first_serial).min()
     }
 
     /// Returns whether a hold covers that entry.
-    pub(super) fn cover(&self, row: &EntryRow) -> bool {
+    pub(super) fn covers(&self, row: &EntryRow) -> bool {
         let entry = &row.entry;
-        self.on(entry.blob.owner())
+        self.of_owner(entry.blob.owner())
             .any(|active| match &active.hold {
                 TrashHold::Backup => row.serial >= active.first_serial,
                 TrashHold::Restore { path, since } => {
@@ -98,7 +99,8 @@ impl Holds {
 }
 
 impl Shared {
-    /// Begins or renews a hold of `owner`. No commit that ends after this returns is unaware of it.
+    /// Begins or renews a hold of `owner`. Waits for the commit that is under way, so that every
+    /// later commit respects the hold.
     pub(super) async fn hold_trash(
         &self,
         owner: OwnerId,
@@ -107,12 +109,13 @@ impl Shared {
     ) -> Result<(), StoreError> {
         let active = ActiveHold {
             hold,
-            owners: self.trash_of(owner),
+            owners: self.trash_owners_for(owner),
             first_serial: self.usage.lock().trash.serial,
             until: self.trash.clock() + LIFETIME,
         };
         self.trash.holds.lock().insert(owner, id, active)?;
-        // A store that cannot commit deletes nothing either, and can still be backed up.
+        // An error is ignored: a store that cannot commit deletes nothing either, and can still be
+        // backed up.
         self.queue.ask(Request::Commit).await.ok();
         Ok(())
     }

@@ -27,12 +27,12 @@ pub(crate) struct Readers {
 
 impl Readers {
     /// Returns whether a peer has asked for any block within [`GRACE`].
-    pub(crate) fn exist(&self) -> bool {
+    pub(crate) fn is_anyone_reading(&self) -> bool {
         self.last_request.is_some()
     }
 
     /// Returns whether a peer is reading a block of that entry.
-    pub(super) fn need(&self, row: &EntryRow) -> bool {
+    pub(super) fn is_being_read(&self, row: &EntryRow) -> bool {
         let mut blocks = row.entry.version.content.blocks();
         blocks.any(|block| self.blocks.contains_key(&block.hash))
     }

@@ -20,13 +20,13 @@ use crate::{INLINE_MAX, Shared, tables};
 /// After how many seconds a search begins with the oldest entries again.
 const RESTART_INTERVAL: u64 = 60;
 
-/// Where each kind of search continues. A node has no piece of most entries in a large network, and
-/// must not read all of those for each write.
-pub(super) type Hands = BTreeMap<(Need, Place), Hand>;
+/// Where the search for removable entries continues, for each need and place. A node has no piece
+/// of most entries in a large network, and must not read all of those for each write.
+pub(super) type Cursors = BTreeMap<(Need, Place), Cursor>;
 
 /// How far a search has come.
 #[derive(Default)]
-pub(super) struct Hand {
+pub(super) struct Cursor {
     /// The number of the next entry in each queue.
     next: BTreeMap<TrashQueue, u64>,
     /// The running time at which the search began, in seconds.
@@ -40,48 +40,52 @@ impl Shared {
         if self.shortages(Need::Margin).is_empty() {
             return Ok(());
         }
-        let mut hands = self.trash.hands.lock().await;
+        let mut cursors = self.trash.cursors.lock().await;
         for need in [Need::Margin, Need::Writes] {
             for place in self.shortages(need).into_keys() {
-                self.free(need, place, hands.entry((need, place)).or_default())
+                self.relieve_shortage(need, place, cursors.entry((need, place)).or_default())
                     .await?;
             }
         }
         Ok(())
     }
 
-    /// Removes entries while `place` is short of what `need` asks for.
-    async fn free(
+    /// Removes entries until `place` has the room that `need` asks for, or until no entry would
+    /// help. The search continues at `cursor`.
+    async fn relieve_shortage(
         self: &Arc<Self>,
         need: Need,
         place: Place,
-        hand: &mut Hand,
+        cursor: &mut Cursor,
     ) -> Result<(), StoreError> {
         // An entry that was passed may have become useful, for example because its hold has ended.
         let clock = self.trash.clock();
-        let mut has_restarted = clock >= hand.began + RESTART_INTERVAL;
+        let mut has_restarted = clock >= cursor.began + RESTART_INTERVAL;
         if has_restarted {
-            hand.next.clear();
-            hand.began = clock;
+            cursor.next.clear();
+            cursor.began = clock;
         }
 
         while let Some(&bytes) = self.shortages(need).get(&place) {
-            let mut next = hand.next.clone();
+            let mut next = cursor.next.clone();
             let search = self.run_reading(move |shared| {
                 let keys = shared.entries_in_the_way(need, place, bytes, &mut next)?;
                 Ok((keys, next))
             });
-            let keys;
-            (keys, hand.next) = search.await?;
+            let (keys, advanced) = search.await?;
+            cursor.next = advanced;
             if !keys.is_empty() {
                 self.remove_entries(keys).await?;
-            } else if has_restarted || self.shortages(Need::Restores).is_empty() {
-                break;
-            } else {
-                // A write is about to fail, so every entry gets another look.
-                has_restarted = true;
-                hand.next.clear();
+                continue;
             }
+
+            // The search has reached the end. If a write is about to fail, and not just a margin is
+            // short, it begins once more with the oldest entries.
+            if has_restarted || self.shortages(Need::Restores).is_empty() {
+                break;
+            }
+            has_restarted = true;
+            cursor.next.clear();
         }
         Ok(())
     }
@@ -97,10 +101,11 @@ impl Shared {
     ) -> Result<Vec<EntryKey>, Error> {
         let view = self.view()?;
         let queues = self.usage.lock().trash.queues.clone();
-        // The first entry of each queue with the rest of it, in the order in which entries go.
+        // Merge the queues. `heads` has the next entry of each, with an iterator over its later
+        // ones. Its keys sort hidden entries first, and then the oldest.
         let mut heads = BTreeMap::new();
         for (queue, _) in queues {
-            let mut rest = view.entries(queue, next.get(&queue).copied().unwrap_or(0))?;
+            let mut rest = view.queue_entries(queue, next.get(&queue).copied().unwrap_or(0))?;
             if let Some(row) = rest.next().transpose()? {
                 heads.insert((row.is_listed, row.serial), (row, rest));
             }
@@ -112,7 +117,8 @@ impl Shared {
             && let Some((_, (row, mut rest))) = heads.pop_first()
         {
             next.insert(row.queue(), row.serial + 1);
-            let is_held = need != Need::Writes && self.trash.holds.lock().cover(&row);
+            // A hold spares its entries, unless an ordinary write would fail.
+            let is_held = need != Need::Writes && self.trash.holds.lock().covers(&row);
             if !is_held && !view.awaits_successor(&self.hasher, &row.entry)? {
                 let freed = self.freed_by(&view, &row, place)?;
                 if freed > 0 {

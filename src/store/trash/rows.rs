@@ -78,6 +78,7 @@ impl EntryRow {
         }
         bytes.extend(entry.blob.0.as_bytes());
         bytes.push(entry.was_public.into());
+        // 0 stands for `None`, so a time is stored plus 1.
         write_number(&mut bytes, entry.removed.map_or(0, |time| time.0 + 1));
         write_version(&mut bytes, &entry.version);
         bytes
@@ -103,7 +104,7 @@ impl EntryRow {
 }
 
 /// Estimates how many bytes an entry for `version` takes in the database.
-pub(crate) fn metadata_of(version: &Version) -> u64 {
+pub(crate) fn metadata_size(version: &Version) -> u64 {
     let mut encoded = Vec::new();
     write_version(&mut encoded, version);
     let name = version.object().map_or(0, |object| object.key.len());
@@ -111,6 +112,7 @@ pub(crate) fn metadata_of(version: &Version) -> u64 {
     (encoded.len() + name) as u64 + ENTRY_OVERHEAD + blocks * BLOCK_OVERHEAD
 }
 
+/// Encodes an owner for a key: a byte that is 0 for common blobs, and then the number of the owner.
 fn owner_bytes(owner: Option<OwnerId>) -> [u8; 5] {
     let number = owner.map_or(0, |owner| owner.0);
     tables::join(&[owner.is_some().into()], &number.to_be_bytes())
@@ -120,6 +122,7 @@ fn owner_bytes(owner: Option<OwnerId>) -> [u8; 5] {
 fn name_bytes(name: &EntryName) -> Vec<u8> {
     let id = name.id.0;
     let mut bytes = format!("{}\0{}\0", name.bucket, name.key).into_bytes();
+    // Inverting the bits makes the newest version sort first.
     bytes.extend((!id.written.0).to_be_bytes());
     bytes.extend((!id.content).to_be_bytes());
     bytes
@@ -132,7 +135,8 @@ pub(crate) fn name_key(blob: BlobId, version: &Version) -> Vec<u8> {
     key
 }
 
-/// Returns the bytes with which the encoded names in `path` begin, in their order.
+/// Returns the prefixes of the encoded names that lie in `path`, in ascending order. A path that
+/// does not end in a slash has two: one for the object of that name, and one for the folder.
 fn name_prefixes(path: &TrashPath) -> Vec<String> {
     match path {
         TrashPath::Everything => vec![String::new()],
@@ -154,7 +158,8 @@ impl View {
         row.map(|row| EntryRow::decode(row.value())).transpose()
     }
 
-    /// Reads the listed entry of the upload that a `version` of the record `blob` has.
+    /// Reads the listed entry for the same upload as this `version` of the record `blob`, if there
+    /// is one.
     pub(crate) fn entry_of(
         &self,
         blob: BlobId,
@@ -167,7 +172,7 @@ impl View {
     }
 
     /// Lists the entries of a queue from the number `first` on, the oldest first.
-    pub(super) fn entries(
+    pub(super) fn queue_entries(
         &self,
         queue: TrashQueue,
         first: u64,
@@ -198,9 +203,9 @@ impl View {
                 if !name.value().starts_with(prefix.as_bytes()) {
                     break;
                 }
-                if owners.iter().any(|owner| name.value().ends_with(owner))
-                    && let Some(row) = self.entry(key.value())?
-                {
+                // A key of this table ends with the owner of its entry.
+                let is_visible = owners.iter().any(|owner| name.value().ends_with(owner));
+                if is_visible && let Some(row) = self.entry(key.value())? {
                     if bytes >= PAGE_BYTES {
                         return Ok((entries, Some(row.entry.name())));
                     }
@@ -223,7 +228,8 @@ impl View {
         Ok(row.is_some_and(|row| matches!(row.value(), (_, Some(_disk), _))))
     }
 
-    /// Returns whether a file other than `except` has this block. A part is no file.
+    /// Returns whether a live version of any record other than `except` names this block. Hidden
+    /// records, such as the parts of uploads, do not count.
     pub(crate) fn is_in_a_file(
         &self,
         block: ContentHash,
@@ -240,9 +246,9 @@ impl View {
         Ok(false)
     }
 
-    /// Returns the *weight* of a version: the bytes of its `metadata`, and of its blocks that the
-    /// trash lacks. It does not depend on which pieces are here, so all nodes keep about the same
-    /// entries.
+    /// Returns the *weight* of a version: the size of its `metadata`, plus that of its blocks which
+    /// no entry has yet. It does not depend on which pieces are here, so all nodes keep about the
+    /// same entries.
     pub(crate) fn weight_of(&self, version: &Version, metadata: u64) -> Result<u64, Error> {
         let mut weight = metadata;
         for Block { hash, size } in BTreeSet::from_iter(version.content.blocks()) {
@@ -253,8 +259,9 @@ impl View {
         Ok(weight)
     }
 
-    /// Returns whether the entry's record retains its bytes until those of its successor arrive.
-    /// They may never do so, and then the entry is all that is left of the file.
+    /// Returns whether the entry's record still retains its blocks, because those of the version
+    /// that has overwritten it have not arrived. If they never do, the entry is all that is left of
+    /// the file.
     pub(crate) fn awaits_successor(
         &self,
         hasher: &ItemHasher,

@@ -58,7 +58,9 @@ impl Credits {
             .saturating_sub(self.share.load(Ordering::Relaxed))
     }
 
-    /// Returns how many bytes `queue` should give up.
+    /// Returns how many bytes `queue` should give up. For a hidden queue, that is all by which the
+    /// trash exceeds its share. A listed queue gives up at most what it has above an equal part of
+    /// the share.
     fn excess_of(&self, usage: &TrashUsage, queue: TrashQueue) -> u64 {
         if !queue.is_listed {
             return self.excess(usage);
@@ -80,15 +82,16 @@ impl Credits {
         self.excess(usage).min(own_bytes.saturating_sub(equal_part))
     }
 
-    /// Adds the credits for the weights that a commit's uploads have, by their owners. `usage` is
-    /// that after the commit.
+    /// Credits each owner for the weight that it has `uploaded` in a commit, and wakes the
+    /// background job if there are entries to remove. `usage` is the usage after that commit.
     pub(crate) fn earn(&self, uploaded: &BTreeMap<Option<OwnerId>, u64>, usage: &TrashUsage) {
         let mut credits = self.weights.lock();
         for (&owner, weight) in uploaded {
             let credit = credits.entry(owner).or_default();
             *credit = credit.saturating_add(weight.saturating_mul(CREDIT_FACTOR));
         }
-        // No credit is saved up for a later mass deletion.
+        // An owner without an excess loses its credit, so that none is saved up for a later mass
+        // deletion.
         let is_listed = true;
         credits.retain(|&owner, _| self.excess_of(usage, TrashQueue { is_listed, owner }) > 0);
         if !credits.is_empty() && !uploaded.is_empty() {
@@ -109,18 +112,18 @@ impl Credits {
 }
 
 impl Shared {
-    /// Derives the share from the node's present space.
+    /// Recomputes the trash's share of the node's present space, and stores it less its margin.
     pub(super) fn measure_share(&self) {
         let share = self.local_space() / SHARE_DIVISOR;
-        self.trash
-            .credits
-            .share
-            .store(share - MARGIN.min(share / 3), Ordering::Relaxed);
+        let margin = MARGIN.min(share / 3);
+        let credits = &self.trash.credits;
+        credits.share.store(share - margin, Ordering::Relaxed);
     }
 
     /// Removes the oldest entries while the trash exceeds its share, as far as the credits allow.
     pub(super) async fn keep_within_share(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut queues = self.usage.lock().trash.queues.clone();
+        // This puts the hidden queues first.
         queues.sort_unstable();
         for (queue, _) in queues {
             while !self.trash.holds.lock().has_any(queue.owner) {
@@ -145,12 +148,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Chooses the oldest entries of `queue` that together free `excess` bytes, and spends the
-    /// credit for them.
+    /// Chooses the oldest entries of `queue` that together free `excess` bytes, but at most
+    /// [`AT_ONCE`]. Skips those that are still needed. For a listed queue, spends the owner's
+    /// credit on each entry, and stops when that runs out.
     fn surplus_entries(&self, queue: TrashQueue, mut excess: u64) -> Result<Vec<EntryKey>, Error> {
         let view = self.view()?;
         let mut keys = Vec::new();
-        for row in view.entries(queue, 0)? {
+        for row in view.queue_entries(queue, 0)? {
             let row = row?;
             if excess == 0 || keys.len() == AT_ONCE {
                 break;

@@ -44,7 +44,9 @@ impl Store {
         }
     }
 
-    /// Takes one turn, after the node has run for `seconds` more.
+    /// Does one turn of the background job: advances the running time by `seconds`, and removes the
+    /// entries that were given up, have expired, or take too much space. `now` is the network's
+    /// time, if that is known.
     pub(crate) async fn tidy_trash(
         &self,
         seconds: u64,
@@ -65,6 +67,7 @@ impl Store {
         shared.keep_within_share().await?;
         shared.make_room_in_trash().await?;
         if clock >= shared.usage.lock().trash.clock + SAVE_INTERVAL {
+            // Removing no entries only stores the running time.
             shared.remove_entries(Vec::new()).await?;
         }
         Ok(())
@@ -96,15 +99,16 @@ fn entry_key(expiry: &[u8; 22]) -> EntryKey {
 }
 
 impl Shared {
-    /// Returns the next keys in [`tables::TRASH_EXPIRIES`] whose entries can go.
+    /// Returns at most [`AT_ONCE`] keys in [`tables::TRASH_EXPIRIES`] from `start` on, whose
+    /// entries have expired and are no longer needed.
     fn expired_entries(&self, start: Bound<[u8; 22]>) -> Result<Vec<[u8; 22]>, Error> {
         let mut expired = Vec::new();
         // A long backup may hold very many expired entries, which need not be read at each turn.
         let queues = self.usage.lock().trash.queues.clone();
-        if queues
+        let are_all_held = queues
             .iter()
-            .all(|(queue, _)| self.trash.holds.lock().has_any(queue.owner))
-        {
+            .all(|(queue, _)| self.trash.holds.lock().has_any(queue.owner));
+        if are_all_held {
             return Ok(expired);
         }
 
@@ -127,10 +131,11 @@ impl Shared {
         Ok(expired)
     }
 
-    /// Returns whether an entry stays although it is due, unless the node needs the room.
+    /// Returns whether an entry must outlast its period and the trash's share: its owner has a
+    /// hold, a peer is reading it, or the bytes of its successor have not arrived.
     pub(super) fn is_still_needed(&self, view: &View, row: &EntryRow) -> Result<bool, Error> {
         let is_held = self.trash.holds.lock().has_any(row.entry.blob.owner());
-        let is_read = self.trash.readers.lock().need(row);
+        let is_read = self.trash.readers.lock().is_being_read(row);
         Ok(is_held || is_read || view.awaits_successor(&self.hasher, &row.entry)?)
     }
 }

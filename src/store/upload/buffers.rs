@@ -41,7 +41,8 @@ pub(crate) struct Buffers {
 struct Idle {
     /// The most recently used one last.
     buffers: Vec<AlignedBuffer>,
-    /// How many of them were not needed since buffers were last freed.
+    /// How many of the first buffers were not needed since buffers were last freed. It is the least
+    /// length that the list has had since then.
     unneeded: usize,
 }
 
@@ -99,6 +100,7 @@ impl Store {
         let unneeded = idle.unneeded;
         let freed: Vec<AlignedBuffer> = idle.buffers.drain(..unneeded).collect();
         idle.unneeded = idle.buffers.len();
+        // Release the lock before the memory is freed.
         drop(idle);
         drop(freed);
     }
@@ -111,6 +113,7 @@ impl AsRef<[u8]> for FullBuffer {
 }
 
 impl Drop for FullBuffer {
+    /// Keeps a buffer of the largest size for reuse.
     fn drop(&mut self) {
         let lent_bytes = self.loan.as_ref().map(OwnedSemaphorePermit::num_permits);
         if lent_bytes == Some(BUFFER) {

@@ -67,7 +67,8 @@ pub(super) async fn encode(staged: &Arc<StagedBlock>, code: Code) -> Option<Shar
     })
 }
 
-/// Returns the numbers of the stripes in each buffer of a block.
+/// Divides the stripes of a block into runs of [`BUFFER`] bytes, and returns the range of stripe
+/// numbers of each run.
 fn runs(striping: Striping) -> impl Iterator<Item = Range<u64>> {
     (0..striping.block.size).step_by(BUFFER).map(move |start| {
         let end = striping.block.size.min(start + BUFFER as u64);
@@ -106,8 +107,8 @@ async fn compute(
     Ok(files)
 }
 
-/// Returns the units of some stripes of a block, for each stripe those of all shards. Blocks the
-/// thread.
+/// Encodes some `stripes` of a block. Returns a list for each stripe, which has one unit for each
+/// shard. Blocks the thread.
 fn split(
     staged: &StagedBlock,
     striping: Striping,
@@ -136,11 +137,14 @@ fn split(
     Ok(units)
 }
 
-/// Fails unless the data shards in `files` give the block, and every other shard agrees with them.
-/// Blocks the thread.
+/// Verifies the `files` of all shards of a block. Blocks the thread.
+///
+/// Each stripe is decoded from the data shards, and checked against the block's hash. It is then
+/// decoded from further sets of shards until every parity shard was used, and each result must be
+/// the same.
 fn check(striping: Striping, files: &[Content]) -> io::Result<()> {
     let data_shards = striping.code.data();
-    let last_set = striping.code.width() - data_shards;
+    let start_of_last_set = striping.code.width() - data_shards;
     for number in 0..striping.count() {
         let numbers = number..number + 1;
         let (offset, length) = striping.span(&numbers).ok_or(io::ErrorKind::InvalidInput)?;
@@ -149,8 +153,10 @@ fn check(striping: Striping, files: &[Content]) -> io::Result<()> {
             units.push((shard, file.read_blocking(offset..offset + length as u64)?));
         }
 
+        // A set has as many consecutive shards as there are data shards. The last set may overlap
+        // the one before it.
         let join_from = |first: usize| {
-            let set = &units[first.min(last_set)..][..data_shards];
+            let set = &units[first.min(start_of_last_set)..][..data_shards];
             striping.join_stripe(number, set, 0)
         };
         let stripe = join_from(0)?;
@@ -160,6 +166,7 @@ fn check(striping: Striping, files: &[Content]) -> io::Result<()> {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, why));
             }
         }
+        // This verifies the whole stripe. None of its bytes are needed, hence the empty range.
         stripe.into_verified(striping.block, &(0..0))?;
     }
     Ok(())

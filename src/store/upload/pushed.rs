@@ -50,10 +50,11 @@ impl ExpectedPushes {
 impl Drop for ExpectedPush {
     fn drop(&mut self) {
         let mut counts = self.shared.expected_pushes.0.lock();
-        if let Some(count) = counts.remove(&self.hash)
-            && count > 1
-        {
-            counts.insert(self.hash, count - 1);
+        if let Some(count) = counts.get_mut(&self.hash) {
+            *count -= 1;
+            if *count == 0 {
+                counts.remove(&self.hash);
+            }
         }
     }
 }
@@ -92,16 +93,19 @@ impl Store {
         chunks: impl Stream<Item = Bytes>,
     ) -> Result<Pushed, ReceiveError> {
         let length = pushed_length(pushed).ok_or(ReceiveError::WrongBytes)?;
+        // A shard is preceded by the hashes of all shards. Those go to `head`, and the rest to
+        // `upload`.
         let hash_count = pushed.piece.shard().map_or(0, |shard| shard.code().width());
         let mut head = Vec::new();
         let mut upload = self.upload_piece(pushed.hash, Staging::InFile);
         let body_length = length - (hash_count * HASH) as u64;
-        // A piece that cannot fit would first take all the room that is left.
+        // Refuse a piece that cannot fit now. Otherwise it would use up the remaining room before
+        // it fails.
         let needs_file = body_length > INLINE_MAX as u64;
         if needs_file && !self.room_for(body_length).map_err(ReceiveError::Local)? {
             return Err(ReceiveError::Local(io::ErrorKind::StorageFull.into()));
         }
-        // A sender must not take more room by its word alone than a usual block needs.
+        // The length is only a claim of the sender, so reserve at most a usual block in advance.
         let booking = upload.book(body_length.min(BLOCK_SIZE));
         booking.await.map_err(ReceiveError::Local)?;
 

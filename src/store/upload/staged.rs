@@ -73,7 +73,8 @@ impl Staged {
             .entry(new.block.hash)
             .or_insert_with(|| (Arc::clone(&new), 0));
         *uploads += 1;
-        // The new block then serves the earlier uploads too.
+        // The earlier block is useless if the store was reopened since, or has failed to store it.
+        // The new block then takes its place, for the earlier uploads too.
         if listed.generation != new.generation || matches!(listed.stored.get(), Some(Err(_))) {
             listed.has_ended.send_replace(true);
             *listed = Arc::clone(&new);
@@ -108,7 +109,7 @@ impl Drop for Staged {
         if *uploads == 0 {
             listed.has_ended.send_replace(true);
             let removed = blocks.remove(&hash);
-            // Dropping the block may remove its file.
+            // Release the lock first, because dropping the block may remove its file.
             drop(blocks);
             drop(removed);
         }
@@ -131,8 +132,8 @@ impl StagedBlock {
         }
     }
 
-    /// Stores the block, unless that has been tried. Other uploads may rely on the result, so this
-    /// goes on if its caller gives up.
+    /// Stores the block. Only the first call tries that, and all calls return its result. Other
+    /// uploads may rely on it, so a large block is stored even if the caller gives up.
     async fn store(self: &Arc<Self>) -> io::Result<()> {
         let this = Arc::clone(self);
         let storing = async move {
@@ -169,7 +170,7 @@ impl StagedBlock {
 }
 
 impl Store {
-    /// Returns whether a block is staged, and its upload has not stored it.
+    /// Returns whether a block is staged, but has not been stored from there.
     pub fn is_only_staged(&self, hash: ContentHash) -> bool {
         let Some(staged) = self.shared.staged.get(hash) else {
             return false;

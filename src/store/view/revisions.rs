@@ -83,8 +83,9 @@ impl Store {
         }
     }
 
-    /// Returns true only if the record of `blob` is as it was at `since`. For the settings of a
-    /// bucket, that includes all its objects.
+    /// Returns true if the record of `blob` has certainly not changed after `since`. It may return
+    /// false for an unchanged record too. For the settings of a bucket, a change of any of its
+    /// objects counts as a change.
     pub fn is_unchanged(&self, blob: BlobId, since: Revision) -> bool {
         let last_change = self.shared.revisions.stripes[stripe_of(blob)].load(SeqCst);
         last_change <= since.commits && self.generation() == since.generation

@@ -72,7 +72,7 @@ pub(crate) struct Batch<'guards> {
     /// The counters as they were before this commit.
     stored_usage: Usage,
     buckets: UsageChanges,
-    settings: trash::ReadSettings,
+    settings: trash::CachedSettings,
     /// The changes to the log, if there are any.
     log: Option<LogUpdate>,
     /// Blocks that may have lost their last reference. [`Self::finish`] deletes those that have.
@@ -133,7 +133,7 @@ impl<'guards> Batch<'guards> {
             trash,
             folder_keys,
             stored_usage: usage.clone(),
-            settings: trash::ReadSettings::default(),
+            settings: trash::CachedSettings::default(),
             buckets: UsageChanges::default(),
             log: None,
             candidates: released,
@@ -190,7 +190,7 @@ impl<'guards> Batch<'guards> {
         let mut removed = Vec::new();
         for change in &persist.records {
             let old = self.write_record(change.key, &change.record, change.state.0)?;
-            removed.extend(self.removed_by(change.key.blob, &old, &change.record)?);
+            removed.extend(self.on_record_replaced(change.key.blob, &old, &change.record)?);
         }
         for version in removed {
             self.put_in_trash(version)?;
@@ -445,7 +445,7 @@ impl<'guards> Batch<'guards> {
     /// Ends the commit: deletes the blocks that have become garbage, and writes the counters.
     /// Returns the outcome, and the rows for the journal.
     pub(crate) fn finish(mut self) -> Result<(Outcome, Vec<u8>), Error> {
-        self.spare_trashed()?;
+        self.keep_trash_from_collection()?;
         // Shards come first, because their files become candidates too.
         self.unlist_garbage_shards()?;
         for hash in std::mem::take(&mut self.candidates) {

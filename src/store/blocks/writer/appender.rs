@@ -28,13 +28,13 @@ const COPY_STEP: usize = 1 << 20;
 pub(crate) struct Appender {
     shared: Arc<Shared>,
     /// The job that writes the latest buffer. `None` after an error.
-    job: Option<JoinHandle<io::Result<Appended>>>,
+    job: Option<JoinHandle<io::Result<JobState>>>,
 }
 
 /// The state that each job passes on to the next one.
-struct Appended {
+struct JobState {
     /// `None` while the block has no file.
-    written: Option<Written>,
+    written: Option<PartialFile>,
     hasher: TreeHasher<Vec<u8>>,
 }
 
@@ -43,11 +43,11 @@ pub(crate) struct Hashed {
     pub(crate) hash: ContentHash,
     /// The nodes of its Merkle tree.
     pub(crate) nodes: Bytes,
-    written: Option<Written>,
+    written: Option<PartialFile>,
 }
 
-/// The bytes so far.
-struct Written {
+/// The temporary file of a block, with the bytes that were written so far.
+struct PartialFile {
     writer: Arc<BlockWriter>,
     length: u64,
     checksum: u64,
@@ -60,7 +60,7 @@ impl Appender {
     /// `least_size` bytes.
     pub(crate) fn start(shared: &Arc<Shared>, least_size: u64, first: Bytes) -> Self {
         Self::start_with(shared, first, move |shared| {
-            Written::create(shared, least_size).map(Some)
+            PartialFile::create(shared, least_size).map(Some)
         })
     }
 
@@ -73,14 +73,14 @@ impl Appender {
     fn start_with(
         shared: &Arc<Shared>,
         first: Bytes,
-        create: impl FnOnce(&Shared) -> io::Result<Option<Written>> + Send + 'static,
+        create: impl FnOnce(&Shared) -> io::Result<Option<PartialFile>> + Send + 'static,
     ) -> Self {
         let mut appender = Self {
             shared: Arc::clone(shared),
             job: None,
         };
         appender.start_job(first, move |shared| {
-            Ok(Appended {
+            Ok(JobState {
                 written: create(shared)?,
                 hasher: TreeHasher::new(Vec::new()),
             })
@@ -88,13 +88,13 @@ impl Appender {
         appender
     }
 
-    /// Starts to write `buffers`, which are all bytes so far, to a new file. Later buffers follow
-    /// them there.
+    /// Gives a file to a block that was [started without one](Self::start_without_file), and starts
+    /// to write `buffers` to it. They must be all bytes so far. Later buffers follow them there.
     pub(crate) async fn begin_file(&mut self, buffers: Vec<Bytes>) -> io::Result<()> {
-        let mut appended = self.wait_for_job().await?;
+        let mut state = self.wait_for_job().await?;
         self.start_job(Bytes::new(), move |shared| {
-            appended.written = Some(Written::of(shared, buffers)?);
-            Ok(appended)
+            state.written = Some(PartialFile::with_buffers(shared, buffers)?);
+            Ok(state)
         });
         Ok(())
     }
@@ -102,29 +102,31 @@ impl Appender {
     /// Waits until the previous buffer is written, and starts to write `buffer`. So an error may
     /// be that of the previous buffer. After an error, every later call fails too.
     pub(crate) async fn append(&mut self, buffer: Bytes) -> io::Result<()> {
-        let appended = self.wait_for_job().await?;
-        self.start_job(buffer, move |_| Ok(appended));
+        let state = self.wait_for_job().await?;
+        self.start_job(buffer, move |_| Ok(state));
         Ok(())
     }
 
-    /// Starts the job that appends `buffer` to the bytes that `earlier` returns.
+    /// Starts a blocking job that gets the state from `prepare`, hashes `buffer`, and appends it to
+    /// the file if there is one.
     fn start_job(
         &mut self,
         buffer: Bytes,
-        earlier: impl FnOnce(&Shared) -> io::Result<Appended> + Send + 'static,
+        prepare: impl FnOnce(&Shared) -> io::Result<JobState> + Send + 'static,
     ) {
         let shared = Arc::clone(&self.shared);
         self.job = Some(spawn_blocking(move || {
-            let mut appended = earlier(&shared)?;
-            appended.hasher.update(&buffer)?;
-            if let Some(written) = appended.written {
-                appended.written = Some(written.append_anywhere(&shared, &buffer)?);
+            let mut state = prepare(&shared)?;
+            state.hasher.update(&buffer)?;
+            if let Some(written) = state.written {
+                state.written = Some(written.append_anywhere(&shared, &buffer)?);
             }
-            Ok(appended)
+            Ok(state)
         }));
     }
 
-    async fn wait_for_job(&mut self) -> io::Result<Appended> {
+    /// Waits for the latest job, and returns the state that it leaves for the next one.
+    async fn wait_for_job(&mut self) -> io::Result<JobState> {
         match self.job.take() {
             Some(job) => job.await?,
             None => Err(io::Error::other("an earlier write of this block failed")),
@@ -133,7 +135,7 @@ impl Appender {
 
     /// Waits for the last buffer, and computes the hash of the block.
     pub(crate) async fn hash(mut self) -> io::Result<Hashed> {
-        let Appended { written, hasher } = self.wait_for_job().await?;
+        let JobState { written, hasher } = self.wait_for_job().await?;
         let (hash, nodes) = hasher.finish()?;
         Ok(Hashed {
             hash,
@@ -174,7 +176,8 @@ impl Hashed {
         let mut written = match self.written {
             Some(written) => written,
             None => {
-                let writing = shared.run_blocking(move |shared| Written::of(shared, buffers));
+                let writing =
+                    shared.run_blocking(move |shared| PartialFile::with_buffers(shared, buffers));
                 writing.await?
             }
         };
@@ -193,16 +196,16 @@ impl Hashed {
     }
 }
 
-impl Written {
+impl PartialFile {
     /// Creates the file of a block on a disk that has room for `least_size` bytes.
     fn create(shared: &Shared, least_size: u64) -> io::Result<Self> {
         let mut tried = Vec::new();
-        let written = shared.on_any_disk(least_size, &mut tried, Self::on)?;
+        let written = shared.on_any_disk(least_size, &mut tried, Self::create_on)?;
         Ok(Self { tried, ..written })
     }
 
     /// Creates a file with these `buffers`.
-    fn of(shared: &Shared, buffers: Vec<Bytes>) -> io::Result<Self> {
+    fn with_buffers(shared: &Shared, buffers: Vec<Bytes>) -> io::Result<Self> {
         let size = buffers.iter().map(|buffer| buffer.len() as u64).sum();
         let mut written = Self::create(shared, size)?;
         for buffer in buffers {
@@ -211,7 +214,7 @@ impl Written {
         Ok(written)
     }
 
-    /// Writes a buffer to the end of the file, which moves to another disk if that fails.
+    /// Appends a buffer to the file. If that fails, moves the file to another disk and tries again.
     fn append_anywhere(mut self, shared: &Shared, buffer: &Bytes) -> io::Result<Self> {
         while let Err(error) = self.append(shared, buffer) {
             self = self.relocate(shared, buffer.len() as u64, error)?;
@@ -220,7 +223,7 @@ impl Written {
     }
 
     /// Creates an empty file on `disk`.
-    fn on(disk: &Arc<Disk>) -> io::Result<Self> {
+    fn create_on(disk: &Arc<Disk>) -> io::Result<Self> {
         Ok(Self {
             writer: Arc::new(BlockWriter::create(disk)?),
             length: 0,
@@ -246,9 +249,9 @@ impl Written {
     fn relocate(mut self, shared: &Shared, more: u64, error: io::Error) -> io::Result<Self> {
         let mut tried = std::mem::take(&mut self.tried);
         let error = self.writer.data.disk().error_for_caller(error);
-        match shared.on_any_disk(self.length + more, &mut tried, |disk| {
-            self.copy_to(shared, disk)
-        }) {
+        let size = self.length + more;
+        let copied = shared.on_any_disk(size, &mut tried, |disk| self.copy_to(shared, disk));
+        match copied {
             Ok(Some(copy)) => Ok(Self { tried, ..copy }),
             Ok(None) | Err(_) => Err(error),
         }
@@ -257,7 +260,7 @@ impl Written {
     /// Copies the bytes so far into a new file on `disk`. Returns `None` if they cannot be read
     /// back, or no longer match their checksum.
     fn copy_to(&self, shared: &Shared, disk: &Arc<Disk>) -> io::Result<Option<Self>> {
-        let mut copy = Self::on(disk)?;
+        let mut copy = Self::create_on(disk)?;
         while copy.length < self.length {
             let rest = self.length - copy.length;
             let length = usize::try_from(rest).map_or(COPY_STEP, |rest| rest.min(COPY_STEP));

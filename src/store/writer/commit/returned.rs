@@ -58,7 +58,8 @@ impl Batch<'_> {
         self.set_meta_json(tables::FORMER_FLOORS, &former)
     }
 
-    /// Lists the object that `change` brings, if the `former` floors show that it was deleted.
+    /// Adds the object that `change` brings to the list of returned objects, if this node lacked it
+    /// and the `former` floors show that it was deleted.
     fn note_if_returned(&mut self, change: &RecordChange, former: &Floors) -> Result<(), Error> {
         let Some(winner) = change.record.winner() else {
             return Ok(());

@@ -14,8 +14,8 @@ use crate::shards::{ShardRow, key_of};
 use crate::tables;
 
 impl Batch<'_> {
-    /// Lists a file as this node's shard of a block. An earlier file of that shard gives way only
-    /// if the row says so.
+    /// Lists a file as this node's shard of a block. If a file is listed as that shard already,
+    /// does nothing unless [`ShardRow::replaces`] is set.
     pub(crate) fn list_shard(&mut self, row: &ShardRow) -> Result<(), Error> {
         let ShardRow {
             block, shard, file, ..

@@ -22,14 +22,14 @@ use redb::Error;
 
 use super::Batch;
 use crate::trash::GRACE;
-use crate::trash::rows::metadata_of;
+use crate::trash::rows::metadata_size;
 
 /// For how many seconds a dropped object stays at least.
 const DROPPED_FOR: u64 = 86_400;
 
 /// The settings that a commit has read, by the GUIDs of their records.
 #[derive(Default)]
-pub(super) struct ReadSettings {
+pub(super) struct CachedSettings {
     buckets: BTreeMap<BlobId, Rc<BucketConfig>>,
     owners: BTreeMap<BlobId, Rc<OwnerSettings>>,
 }
@@ -45,12 +45,13 @@ pub(super) struct Removed {
 impl Batch<'_> {
     /// Notes that the record `blob` has changed from `old` to `new`. Returns the versions that it
     /// has lost, for [`Self::put_in_trash`].
-    pub(super) fn removed_by(
+    pub(super) fn on_record_replaced(
         &mut self,
         blob: BlobId,
         old: &Record,
         new: &Record,
     ) -> Result<Vec<Removed>, Error> {
+        // The record may hold settings, of which this commit has cached the old ones.
         self.settings.buckets.remove(&blob);
         self.settings.owners.remove(&blob);
         for version in retention::added_versions(old, new) {
@@ -59,6 +60,8 @@ impl Batch<'_> {
 
         let mut removed = Vec::new();
         for version in retention::removed_versions(old, new) {
+            // The upload is not lost if the record still has it in another version, as after an
+            // edit.
             if TrashId::of(version).is_in(new) {
                 continue;
             }
@@ -81,8 +84,11 @@ impl Batch<'_> {
         Ok(removed)
     }
 
-    /// Counts a new upload towards its owner's credit. Any other version may be in the trash only
-    /// because its two records have arrived one after the other, so its entry ends.
+    /// Updates the trash for a `version` that the record `blob` has gained over `old`.
+    ///
+    /// A new upload earns its owner credit for removing old entries. A version that only continues
+    /// an earlier upload, such as its archived form, ends the entry of that upload. That entry
+    /// exists only because the two records have arrived one after the other.
     fn on_version_added(
         &mut self,
         blob: BlobId,
@@ -92,22 +98,27 @@ impl Batch<'_> {
         if self.outcome.usage.trash.is_empty() {
             return Ok(());
         }
-        if version.written() != version.stamp {
+        let is_new_upload = version.written() == version.stamp;
+        if !is_new_upload {
             if let Some(row) = self.rows.entry_of(blob, version)? {
                 self.remove_entry(&row)?;
             }
-        } else if self.period_of(blob, version)? > Some(TrashPeriod::OFF)
-            && !self.trash.holds.lock().has_any(blob.owner())
-        {
-            let weight = metadata_of(version) + self.new_bytes(blob, old, version)?;
+            return Ok(());
+        }
+
+        let period = self.period_of(blob, version)?;
+        let has_trash = period.is_some_and(|period| period > TrashPeriod::OFF);
+        if has_trash && !self.trash.holds.lock().has_any(blob.owner()) {
+            let weight = metadata_size(version) + self.new_bytes(blob, old, version)?;
             let uploaded = self.outcome.uploaded.entry(blob.owner()).or_default();
             *uploaded = uploaded.saturating_add(weight);
         }
         Ok(())
     }
 
-    /// Returns how many bytes the network has to store for a `version` that follows the record
-    /// `old`. A copy, a move and a restore bring none.
+    /// Returns the size of those blocks of `version` that are new to the network: they are not in
+    /// the record `old`, in the trash, or in another file. So a copy, a move and a restore count as
+    /// 0.
     fn new_bytes(&self, blob: BlobId, old: &Record, version: &Version) -> Result<u64, Error> {
         let mut seen = BTreeSet::from_iter(old.blocks());
         let mut bytes = 0;
@@ -122,8 +133,9 @@ impl Batch<'_> {
         Ok(bytes)
     }
 
-    /// Adds an entry for a version, if it is to have one. Call this when all records of the same
-    /// change are written, because one of them may archive the version.
+    /// Adds a listed or a hidden entry for a removed version, if the rules of this module give it
+    /// one. Call this when all records of the same change are written, because one of them may
+    /// archive the version.
     pub(super) fn put_in_trash(&mut self, removed: Removed) -> Result<(), Error> {
         let Removed {
             mut entry,
@@ -142,11 +154,10 @@ impl Batch<'_> {
         }
 
         let clock = self.trash.clock();
-        let is_wanted = !self
-            .trash
-            .emptyings
-            .cover(&entry, self.outcome.usage.trash.serial);
-        let is_for_readers = is_overwritten && is_wanted && self.trash.readers.lock().exist();
+        let serial = self.outcome.usage.trash.serial;
+        let is_given_up = self.trash.emptyings.covers(&entry, serial);
+        let is_for_readers =
+            is_overwritten && !is_given_up && self.trash.readers.lock().is_anyone_reading();
         let is_for_backup = self
             .trash
             .holds
@@ -155,16 +166,18 @@ impl Batch<'_> {
             .is_some();
         // An entry that expires at 0 ends as soon as nothing needs it.
         let earliest = if is_for_readers { clock + GRACE } else { 0 };
-        let listed_until = match period.filter(|_| is_wanted) {
-            Some(period) if entry.removed.is_none() => {
+        let was_dropped_by_catch_up = entry.removed.is_none();
+        let listed_until = match period {
+            None => None,
+            Some(_) if is_given_up => None,
+            Some(period) if was_dropped_by_catch_up => {
                 Some(clock + period.seconds().max(DROPPED_FOR))
             }
-            Some(TrashPeriod::OFF) => self
-                .rows
-                .awaits_successor(self.hasher, &entry)?
-                .then_some(earliest),
+            Some(TrashPeriod::OFF) => {
+                let awaits_successor = self.rows.awaits_successor(self.hasher, &entry)?;
+                awaits_successor.then_some(earliest)
+            }
             Some(period) => Some(clock + period.seconds()),
-            None => None,
         };
         let is_listed = listed_until.is_some();
         if is_listed || is_for_readers || is_for_backup {
@@ -190,7 +203,9 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Returns the further records in which a bucket with versioning may have the entry's upload.
+    /// Returns the GUIDs of the records, other than the entry's own, that may still have its
+    /// upload: the record of its key, and those in the archive. There are none unless the bucket
+    /// has versioning.
     fn other_records_of(&mut self, entry: &TrashEntry) -> Result<Vec<BlobId>, Error> {
         let (Some(owner), Some(object)) = (entry.blob.owner(), entry.version.object()) else {
             return Ok(Vec::new());

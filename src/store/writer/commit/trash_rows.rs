@@ -12,7 +12,7 @@ use redb::Error;
 use super::Batch;
 use crate::disks::DiskId;
 use crate::tables;
-use crate::trash::rows::{EntryKey, EntryRow, metadata_of, name_key};
+use crate::trash::rows::{EntryKey, EntryRow, metadata_size, name_key};
 
 impl Batch<'_> {
     /// Adds an entry that `expires` at that running time. A listed one replaces any earlier entry
@@ -26,7 +26,7 @@ impl Batch<'_> {
         if is_listed && let Some(earlier) = self.rows.entry_of(entry.blob, &entry.version)? {
             self.remove_entry(&earlier)?;
         }
-        let metadata = metadata_of(&entry.version);
+        let metadata = metadata_size(&entry.version);
         let usage = &mut self.outcome.usage.trash;
         let row = EntryRow {
             is_listed,
@@ -39,7 +39,7 @@ impl Batch<'_> {
         usage.serial += 1;
         usage.clock = self.trash.clock();
         usage.metadata += metadata;
-        usage.weigh(row.queue(), |weight| weight.saturating_add(row.weight));
+        usage.update_weight(row.queue(), |weight| weight.saturating_add(row.weight));
 
         self.rows
             .insert_bytes(tables::TRASH, &row.key(), row.encode().into());
@@ -62,7 +62,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Removes those of these entries that still exist, and stores the running time.
+    /// Removes those of these entries that still exist, and stores the running time. A listed entry
+    /// that has neither expired nor been given up is noted as pushed out.
     pub(crate) fn remove_entries(&mut self, keys: &[EntryKey]) -> Result<(), Error> {
         self.outcome.usage.trash.clock = self.trash.clock();
         for key in keys {
@@ -72,7 +73,7 @@ impl Batch<'_> {
             self.remove_entry(&row)?;
             let usage = &mut self.outcome.usage.trash;
             let is_due =
-                row.expires <= usage.clock || self.trash.emptyings.cover(&row.entry, row.serial);
+                row.expires <= usage.clock || self.trash.emptyings.covers(&row.entry, row.serial);
             if row.is_listed && !is_due {
                 usage.on_pushed_out(row.entry.blob.owner(), row.entry.time());
             }
@@ -86,7 +87,7 @@ impl Batch<'_> {
         self.outcome.removed += row.metadata;
         let usage = &mut self.outcome.usage.trash;
         usage.metadata -= row.metadata;
-        usage.weigh(row.queue(), |weight| weight.saturating_sub(row.weight));
+        usage.update_weight(row.queue(), |weight| weight.saturating_sub(row.weight));
 
         self.rows.remove(tables::TRASH, &row.key());
         self.rows.remove(tables::TRASH_EXPIRIES, &row.expiry_key());
@@ -100,10 +101,13 @@ impl Batch<'_> {
             self.rows.remove(tables::TRASH_NAMES, &name);
         }
         for block in row.blocks() {
-            if let Some(entries @ 2..) = self.rows.number(tables::TRASH_REFERENCES, &block.0)? {
+            let entries = self.rows.number(tables::TRASH_REFERENCES, &block.0)?;
+            let entries = entries.unwrap_or(0);
+            if entries > 1 {
                 self.rows
                     .insert(tables::TRASH_REFERENCES, &block.0, entries - 1);
             } else {
+                // This comes first, because it does nothing for a block without that row.
                 self.take_out_of_trash(block)?;
                 self.rows.remove(tables::TRASH_REFERENCES, &block.0);
                 self.candidates.insert(block);
@@ -112,9 +116,9 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Marks as trashed the pieces of the candidates for garbage collection that only the trash
-    /// needs. No block of an entry is a candidate afterwards.
-    pub(super) fn spare_trashed(&mut self) -> Result<(), Error> {
+    /// Takes the blocks that are in the trash off the list of candidates for garbage collection. If
+    /// nothing but the trash refers to such a block, marks its pieces as trashed.
+    pub(super) fn keep_trash_from_collection(&mut self) -> Result<(), Error> {
         if self.outcome.usage.trash.is_empty() {
             return Ok(());
         }
@@ -140,7 +144,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Makes the trashed pieces of a block count as kept again, because something refers to it.
+    /// Removes the mark "trashed" from all pieces of a block, so that they count as kept again. The
+    /// block's entries stay.
     pub(super) fn take_out_of_trash(&mut self, block: ContentHash) -> Result<(), Error> {
         if self.outcome.usage.trash.pieces > 0 && self.rows.is_in_trash(block)? {
             for (_, hash) in self.pieces_of(block)? {
