@@ -82,7 +82,8 @@ impl Kept {
         }
     }
 
-    /// Marks these bytes as all those of `source`, so that they have its digest and its encryption.
+    /// Notes that this file has the same content as `source`. It takes over the SHA-256 of
+    /// `source`, and counts as encrypted if `source` is.
     #[must_use]
     pub fn as_copy_of(mut self, source: &Payload) -> Self {
         self.sha256 = source.sha256;
@@ -96,8 +97,8 @@ impl Kept {
         self
     }
 
-    /// Returns the payload for a version that has these bytes. That of an encrypted file must be
-    /// encrypted before it is written.
+    /// Returns the payload for a version that has these bytes. For an encrypted file, the payload
+    /// is still in plain form, and the caller must encrypt it before the write.
     pub fn describe(&self, media_type: String, kind: PayloadKind) -> Payload {
         let encryption = if self.is_encrypted || self.extent.is_encrypted() {
             PayloadEncryption::Decrypted
@@ -136,8 +137,8 @@ impl Kept {
         }
     }
 
-    /// Notes that the write of these bytes has succeeded. Otherwise placement checks, when this is
-    /// dropped, whether the upload has left a surplus copy.
+    /// Notes that the write of these bytes has succeeded. If this value is dropped without this
+    /// call, placement checks whether the upload has left a surplus copy.
     pub async fn on_written(&mut self, written: &Written) {
         if let Guard::Here(block) = &mut self.guard {
             block.on_written(written).await;

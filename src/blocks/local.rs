@@ -41,8 +41,9 @@ impl Blocks {
 }
 
 impl LocalBlock {
-    /// Describes the block of an upload to `target`. Stores it, unless the core may find better
-    /// places for it.
+    /// Wraps the block of an upload to `target`, and stores it now if the write is plain or this
+    /// node is alone. Otherwise it stays staged, because the core pushes it to its replicas, which
+    /// need not include this node.
     pub(crate) async fn uploaded(
         blocks: &Blocks,
         staged: Staged,

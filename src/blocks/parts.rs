@@ -183,6 +183,7 @@ impl Blocks {
     }
 }
 
+/// Returns `N` random bytes. A failure of the source is reported as [`Error::Disk`].
 pub(crate) fn random<const N: usize>() -> Result<[u8; N], Error> {
     clock::random_bytes().map_err(|error| Error::Disk(std::io::Error::other(error.to_string())))
 }

@@ -341,9 +341,9 @@ impl Reader {
         let opening = RemoteReader::open(self.remote(segment.block, replicas), &stored_range);
         let fetching = async {
             sleep(HOLDER_TIMEOUT).await;
-            if !demand::is_substantial(segment, range)
-                || !self.blocks().store.may_cache(missing.size)
-            {
+            let is_worth_fetching = demand::is_substantial(segment, range)
+                && self.blocks().store.may_cache(missing.size);
+            if !is_worth_fetching {
                 return None;
             }
             self.open_stored(missing.clone(), None, stored_range.start)

@@ -152,7 +152,8 @@ impl<'a> Receiver<'a> {
         parts.add(segment, block, self.ticket.take_place()).await
     }
 
-    /// Waits until the node has time to write the current block, which is complete.
+    /// Waits until the node's write queue admits the current block, which is complete. Fails if the
+    /// queue refuses it.
     async fn take_places(&mut self) -> Result<(), Error> {
         let places = self.ticket.on_block(self.current.plain_size());
         self.current.wait_for(places).await?.map_err(Error::Shed)

@@ -48,7 +48,8 @@ impl Blocks {
         let mut room_wait = RoomWait::default();
         while !self.store.room_for(bytes).map_err(Error::Disk)? {
             let should_retry = Box::pin(room_wait.pause(self, bytes)).await?;
-            // No more room is expected either if it has just arrived.
+            // Look once more before failing: the reason why no room is expected may be that it has
+            // just been made.
             if !should_retry && !self.store.room_for(bytes).map_err(Error::Disk)? {
                 return Err(self.disk_error(self.store.lack_of_room(), bytes));
             }
@@ -56,8 +57,11 @@ impl Blocks {
         Ok(())
     }
 
-    /// Reserves so many `bytes` for a block from the trash. The restore's earlier blocks give their
-    /// room back when they are written, so this always waits for it.
+    /// Reserves `bytes` for the upload of a block from the trash. If that fails, tries again up to
+    /// [`CHECKS`] times, for about 20 seconds, and then returns the error.
+    ///
+    /// Unlike [`Self::await_room`], this needs no sign that room is coming, because the earlier
+    /// blocks of the restore give their room back once they are written.
     pub(crate) async fn book_for_restore(
         &self,
         upload: &mut Upload,

@@ -90,6 +90,7 @@ impl AdminKey {
         if is_new {
             write_new(&path, &bytes)?;
         } else if !keys.is_current(&stored) {
+            // The folder's secret has changed, so store the same key under the new one.
             replace(&path, &path.with_extension("new"), &bytes)?;
         }
         if keys.current().is_some() {
@@ -99,8 +100,12 @@ impl AdminKey {
         Ok((key, is_new))
     }
 
-    /// Writes the plain copy of an encrypted key, unless it is there. Some systems empty their
-    /// runtime folders at a logout, so call this whenever a client asks for the file.
+    /// Writes a plain copy of the key to [`Self::file`], if the key in the data folder is encrypted
+    /// and the copy is missing or outdated. Fails if other users could write to the folder of the
+    /// copy.
+    ///
+    /// Some systems empty their runtime folders at a logout, so call this whenever a client asks
+    /// for the file.
     pub fn publish(&self) -> io::Result<()> {
         let (Some(original), Some(folder)) = (&self.original, self.file.parent()) else {
             return Ok(());
@@ -124,7 +129,8 @@ impl AdminKey {
 
     /// Removes what [`Self::publish`] has written.
     pub fn withdraw(&self) {
-        // What stays is private, and ends with the machine's next start.
+        // Errors are ignored: what stays is private, and is gone after a reboot. A folder that
+        // systemd has made is left to systemd.
         if self.original.is_some()
             && fs::remove_file(&self.file).is_ok()
             && process::variable(RUNTIME_DIRECTORY).is_none()
@@ -152,6 +158,7 @@ impl AdminKey {
         parent.join(format!("gossip-cdn-{hash:.16}"))
     }
 
+    /// Returns the content of the plain file: `ID:SECRET` and a line feed.
     fn line(&self) -> String {
         format!("{}:{}\n", self.id, self.secret.reveal())
     }
@@ -162,6 +169,7 @@ impl AdminKey {
         Self::parse(&read_start(path)?, path)
     }
 
+    /// Parses what [`Self::line`] returns. `path` is the file that `line` comes from.
     fn parse(line: &[u8], path: &Path) -> Option<Self> {
         let (id, secret) = str::from_utf8(line).ok()?.trim().split_once(':')?;
         if secret.len() != SECRET_LENGTH {

@@ -46,8 +46,8 @@ pub async fn connect_to_any(addresses: &[SocketAddr]) -> Result<Socket, ConnectE
     Err(last_error)
 }
 
-/// Returns whether nobody on the network can read or change a request for `url`: it uses HTTPS, or
-/// stays on this machine.
+/// Returns whether a request for `url` is safe from eavesdroppers on the network: it uses HTTPS, or
+/// HTTP to this machine.
 pub fn is_confidential(url: &str) -> bool {
     let Ok(url) = url.parse::<Uri>() else {
         return false;
@@ -57,7 +57,11 @@ pub fn is_confidential(url: &str) -> bool {
     };
     let address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
     let is_local = host == "localhost" || address.is_ok_and(|address| address.is_loopback());
-    url.scheme_str() == Some("https") || (url.scheme_str() == Some("http") && is_local)
+    match url.scheme_str() {
+        Some("https") => true,
+        Some("http") => is_local,
+        Some(_) | None => false,
+    }
 }
 
 /// One request for a small document, over a connection of its own.
@@ -146,7 +150,8 @@ impl Connector {
             let open = Rc::clone(&open);
             Box::pin(async move {
                 let mut stream = open(&url).await?;
-                // A client receives only what it has asked for.
+                // A client may read ahead as far as possible, because it receives only what it has
+                // asked for.
                 stream.set_read_ahead(usize::MAX);
                 Ok(Connection::new(url, stream))
             })

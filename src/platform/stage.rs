@@ -53,6 +53,7 @@ impl Chunks {
         }
     }
 
+    /// Turns the short chunks that were copied so far into one shared chunk.
     fn end_copies(&mut self) {
         if !self.copied.is_empty() {
             self.shared.push(take(&mut self.copied).into());
@@ -76,7 +77,7 @@ impl Chunks {
 #[derive(Clone, Default)]
 pub struct Stages {
     /// The number of stages that have queued bytes, and are not dropped yet.
-    members: Arc<AtomicUsize>,
+    count: Arc<AtomicUsize>,
 }
 
 impl Stages {
@@ -89,7 +90,7 @@ impl Stages {
         };
         Stage {
             stages: self.clone(),
-            is_member: false,
+            is_counted: false,
             consume,
             size: 0,
             shared: Arc::new(Mutex::new(shared)),
@@ -99,16 +100,18 @@ impl Stages {
 
     /// Returns how many bytes each stage may queue now.
     fn batch_size(&self) -> usize {
-        let members = self.members.load(Ordering::Relaxed).max(1);
-        (BUDGET / 2 / members).clamp(MIN_BATCH, MAX_BATCH)
+        let count = self.count.load(Ordering::Relaxed).max(1);
+        // Each stage holds two batches: one in its queue, and one in its job.
+        (BUDGET / 2 / count).clamp(MIN_BATCH, MAX_BATCH)
     }
 }
 
-/// Consumes one stream. After an error, it can only be dropped.
+/// Passes the bytes of one stream to a function such as a hasher, mostly on the blocking pool.
+/// After an error, it can only be dropped.
 pub struct Stage<S> {
     stages: Stages,
-    /// Whether `stages` counts it. It does not while the bytes are consumed in place.
-    is_member: bool,
+    /// Whether `stages` counts it. That begins when it first queues a chunk.
+    is_counted: bool,
     consume: fn(&mut S, &[u8]),
     /// The bytes so far.
     size: usize,
@@ -136,6 +139,8 @@ impl<S: Send + 'static> Stage<S> {
             }
             shared.waiting = Some(context.waker().clone());
         }
+        // The queue is full. A job wakes this task when it takes the queue. The job is polled too,
+        // in order to notice if it fails.
         self.flush();
         self.poll_job(context)
     }
@@ -151,9 +156,9 @@ impl<S: Send + 'static> Stage<S> {
             return;
         }
 
-        if !self.is_member {
-            self.is_member = true;
-            self.stages.members.fetch_add(1, Ordering::Relaxed);
+        if !self.is_counted {
+            self.is_counted = true;
+            self.stages.count.fetch_add(1, Ordering::Relaxed);
         }
         shared.queue.push(chunk.clone());
         let is_worth_a_job = shared.queue.size() >= START;
@@ -169,6 +174,7 @@ impl<S: Send + 'static> Stage<S> {
         if shared.queue.size() == 0 {
             return;
         }
+        // If a job has the state, it is still running and will find the chunks.
         let Some(state) = shared.state.take() else {
             return;
         };
@@ -201,8 +207,8 @@ impl<S: Send + 'static> Stage<S> {
 
 impl<S> Drop for Stage<S> {
     fn drop(&mut self) {
-        if self.is_member {
-            self.stages.members.fetch_sub(1, Ordering::Relaxed);
+        if self.is_counted {
+            self.stages.count.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -253,7 +259,7 @@ mod tests {
                 }
             }
             stage.flush();
-            assert_eq!(stage.is_member, size > IN_PLACE);
+            assert_eq!(stage.is_counted, size > IN_PLACE);
             let seen = poll_fn(|context| stage.poll_finish(context)).await.unwrap();
             assert!(seen == bytes, "{size}");
         }

@@ -66,8 +66,9 @@ impl Stream {
         }
     }
 
-    /// Sizes the buffer of encrypted bytes for a write of that `length`. So only a writer that
-    /// holds a large chunk anyway gets a large buffer.
+    /// Sets how many encrypted bytes TLS may buffer, before a write of `length` bytes. The limit
+    /// grows with `length`, so only a writer that holds a large chunk anyway gets a large buffer.
+    /// Does nothing for a plain stream.
     fn prepare_write(&mut self, length: usize) {
         let Self::Tls(tls) = self else {
             return;

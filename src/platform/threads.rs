@@ -1,7 +1,8 @@
 //! Runs work on other threads, or in tasks of this thread if the [`host`] has no others.
 //!
-//! Blocking work only computes or touches a disk. It must never wait for a channel, the network or
-//! another task: on a host without threads, nothing else runs until it has ended.
+//! Blocking work computes, touches a disk, or looks up a host name ([`crate::net::resolve`]). It
+//! must never wait for a channel, a socket or another task: on a host without threads, nothing else
+//! runs until it has ended. Lookups are safe, because such a host answers them from memory.
 
 #![expect(
     clippy::disallowed_methods,

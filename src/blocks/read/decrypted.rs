@@ -53,9 +53,11 @@ impl File {
     ) -> io::Result<DecryptedBlock> {
         let mut key = None;
         if let Some(encryption) = &segment.encryption {
-            let keyring = self.keyring.as_ref().ok_or(KeyError::NoKey);
-            let found = keyring.and_then(|keyring| keyring.block_key(self.key.blob, encryption));
-            key = Some(Rc::new(found.map_err(io::Error::other)?));
+            let block_key = match &self.keyring {
+                Some(keyring) => keyring.block_key(self.key.blob, encryption),
+                None => Err(KeyError::NoKey),
+            };
+            key = Some(Rc::new(block_key.map_err(io::Error::other)?));
         }
         Ok(DecryptedBlock {
             source,
@@ -87,10 +89,11 @@ impl Decryption {
     /// Returns the next decrypted bytes together with this state, or `None` at the end.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         while !self.decryptor.is_done() {
-            let stored = self.stored.try_next().await?;
-            let result = stored
-                .ok_or(KeyError::Mismatch)
-                .and_then(|stored| self.decryptor.update(&stored));
+            let result = match self.stored.try_next().await? {
+                Some(stored) => self.decryptor.update(&stored),
+                // The block is shorter than its encryption requires.
+                None => Err(KeyError::Mismatch),
+            };
             let plain = Bytes::from(result.map_err(io::Error::other)?);
             if !plain.is_empty() {
                 // The plain bytes take the place of the stored ones in the budget. If that is used

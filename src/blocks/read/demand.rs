@@ -83,7 +83,8 @@ fn counted_bytes(segment: Segment, range: &Range<u64>) -> u64 {
     }
 }
 
-/// Adds a read of `range` to the `earlier` demand for its block.
+/// Returns the demand for a block after a read of `range`, given its `earlier` demand. The block
+/// becomes wanted once the reads add up to more bytes than it has.
 fn after_read(earlier: Option<Demand>, segment: Segment, range: &Range<u64>) -> Demand {
     let earlier_bytes = match earlier {
         Some(Demand::Wanted(since)) if since.elapsed() < JOINING => return Demand::Wanted(since),

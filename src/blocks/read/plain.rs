@@ -67,8 +67,8 @@ pub(super) fn read(block: DecryptedBlock, range: Range<u64>) -> Chunks {
     once(open).try_flatten().boxed_local()
 }
 
-/// Returns the range of the decrypted block that holds the plain bytes in `range`. Unless that is
-/// all of them, it reads the seek table.
+/// Returns the range of the decrypted block that holds the plain bytes in `range`. Reads the seek
+/// table for that, unless `range` is the whole block or is empty.
 async fn find_frames(block: &DecryptedBlock, range: &Range<u64>) -> io::Result<Range<u64>> {
     let segment = block.segment;
     if *range == (0..segment.plain.size) || range.is_empty() {
@@ -99,15 +99,18 @@ impl Decoder {
         let cost = plain.len() + self.buffer.capacity();
         let charged = self.block.budget.charge(wanted.clone(), cost);
         let must_save_memory = charged.is_none();
+        // Without a budget, return a small copy, so that the frame's memory is freed.
         let chunk = charged.unwrap_or_else(|| {
             Bytes::copy_from_slice(&wanted[..at_most(SMALL_CHUNK, wanted.len())])
         });
 
         self.rest.start += chunk.len() as u64;
-        if chunk.len() == wanted.len() {
+        let is_frame_finished = chunk.len() == wanted.len();
+        if is_frame_finished {
             self.buffer.advance(frame_length);
             self.frames.start += frame_length as u64;
         }
+        // Drop the stored bytes too, if it is cheap to read them again for the next chunk.
         if must_save_memory && self.block.source.is_local() {
             self.stored = None;
             self.buffer = BytesMut::new();

@@ -22,8 +22,8 @@ use crate::local::LocalBlock;
 use crate::{Error, Kept, Target};
 
 impl Reader {
-    /// Streams a file that no record needs to name. The stream yields all its bytes, or ends with
-    /// an error.
+    /// Streams a file even if no record names it any more, such as one in the trash. The stream
+    /// yields all its bytes, or ends with an error.
     pub fn read_removed(&self, file: &File) -> LocalBoxStream<'static, io::Result<Bytes>> {
         let reader = self.clone();
         let file = Rc::new(file.clone());
@@ -40,8 +40,9 @@ impl Reader {
         blocks.try_flatten().boxed_local()
     }
 
-    /// Uploads the stored blocks of such a file for a write to `target`. They keep their hashes, so
-    /// the nodes that still have them need no more space afterwards.
+    /// Uploads the stored blocks of a file that no record names any more, for a write to `target`.
+    /// The blocks keep their hashes, so the nodes that still have them need no more space
+    /// afterwards.
     pub async fn upload_removed(
         &self,
         ticket: &Ticket,
@@ -79,6 +80,8 @@ impl Reader {
             .upload_piece(block.hash, blocks.staging_for(target));
         blocks.book_for_restore(&mut upload, block.size).await?;
 
+        // As a plain segment, the block is read as it is stored: neither decrypted nor
+        // decompressed.
         let mut chunks = Box::pin(self.open_removed(file, block.into())).await?;
         while let Some(chunk) = upload.wait_for(chunks.next()).await.map_err(disk_error)? {
             let chunk = chunk.map_err(|_| Error::NoHolder)?;
@@ -96,7 +99,8 @@ impl Reader {
             .map_err(disk_error)
     }
 
-    /// Opens the plain bytes of one block of `file`.
+    /// Opens the plain bytes of one block of `file`. Tries this node's copy, then any member, and
+    /// last a combination of the damaged pieces.
     async fn open_removed(&self, file: &File, segment: Segment) -> Result<Chunks, Error> {
         let block = segment.block;
         if block.size == 0 {

@@ -46,8 +46,8 @@ impl Default for ChunkBudget {
 }
 
 impl ChunkBudget {
-    /// Returns `chunk`, which counts as `cost` bytes until it is dropped. Returns `None` if the
-    /// budget is used up.
+    /// Charges `cost` bytes to the budget, and returns `chunk` in a form that gives them back when
+    /// it is dropped. Returns `None` if the budget has too few bytes left.
     pub(super) fn charge(&self, chunk: Bytes, cost: usize) -> Option<Bytes> {
         let cost = u32::try_from(cost).ok()?;
         let permit = Arc::clone(&self.0).try_acquire_many_owned(cost).ok()?;
@@ -94,6 +94,7 @@ pub(super) enum Source {
 impl Source {
     /// Returns whether bytes can be read a second time without a call to another machine.
     pub(super) fn is_local(&self) -> bool {
+        // Exactly the sources on this node's disks have a budget.
         matches!(self, Self::Memory(_)) || self.budget().is_some()
     }
 
@@ -199,6 +200,7 @@ impl ChunkReader {
                     Ok(bytes) => return Ok(Some(bytes)),
                     Err(error) => error,
                 };
+                // The holders have failed. If the block may be fetched, continue from that fetch.
                 let Some(wanted) = wanted.take() else {
                     return Err(error);
                 };

@@ -50,8 +50,8 @@ enum Encoding {
     Undecided,
     Plain,
     Compressed(Box<SeekTable>),
-    /// The latest frame is with [`encode`], or its result has not been stored yet.
-    Busy(JoinHandle<io::Result<Encoded>>),
+    /// [`encode`] is compressing the latest frame, or its result has not been stored yet.
+    Compressing(JoinHandle<io::Result<Encoded>>),
 }
 
 /// The bytes to store for a frame, and the encoding of its block from now on.
@@ -97,10 +97,11 @@ impl<'a> BlockWriter<'a> {
         self.plain_size
     }
 
-    /// Waits for `next`, the client's next bytes. Frees the block's buffers if they come late.
+    /// Waits for `next`, the client's next bytes. Meanwhile stores the frame that is being
+    /// compressed, if that is ready first. Frees the block's buffers if the bytes come late.
     pub(super) async fn wait_for<T>(&mut self, next: impl Future<Output = T>) -> Result<T, Error> {
         let mut next = pin!(next);
-        if let Encoding::Busy(job) = &mut self.encoding {
+        if let Encoding::Compressing(job) = &mut self.encoding {
             let outcome = tokio::select! {
                 biased;
                 arrived = &mut next => return Ok(arrived),
@@ -135,7 +136,7 @@ impl<'a> BlockWriter<'a> {
     /// Starts to compress the pending bytes, or stores them as they are. The first frame decides
     /// the encoding of the whole block.
     async fn end_frame(&mut self) -> Result<(), Error> {
-        self.store_busy_frame().await?;
+        self.finish_compression().await?;
         let size = self.pending.size();
         if size == 0 {
             return Ok(());
@@ -148,16 +149,16 @@ impl<'a> BlockWriter<'a> {
             // Try to compress the first frame, if it is full. There is no seek table yet.
             Encoding::Undecided if size == FRAME && (self.processing.may_compress)()? => None,
             Encoding::Undecided | Encoding::Plain => return self.append_pending().await,
-            Encoding::Busy(_) => unreachable!("the previous frame has just been stored"),
+            Encoding::Compressing(_) => unreachable!("the previous frame has just been stored"),
         };
         let chunks = self.pending.take();
-        self.encoding = Encoding::Busy(spawn_blocking(move || encode(chunks, table)));
+        self.encoding = Encoding::Compressing(spawn_blocking(move || encode(chunks, table)));
         Ok(())
     }
 
     /// Waits for the frame that is being compressed, if there is one, and stores it.
-    async fn store_busy_frame(&mut self) -> Result<(), Error> {
-        if let Encoding::Busy(job) = &mut self.encoding {
+    async fn finish_compression(&mut self) -> Result<(), Error> {
+        if let Encoding::Compressing(job) = &mut self.encoding {
             let outcome = job.await;
             Box::pin(self.store_encoded(outcome)).await?;
         }
@@ -198,8 +199,8 @@ impl<'a> BlockWriter<'a> {
         self.store(bytes).await
     }
 
-    /// Reserves disk space for `bytes`, and writes them to the store. Waits if the disk is full
-    /// only for the moment.
+    /// Reserves disk space for `bytes`, and writes them to the store. If the disk is full, waits a
+    /// limited time for room that is expected soon.
     async fn store(&mut self, bytes: Bytes) -> Result<(), Error> {
         if bytes.is_empty() {
             return Ok(());
@@ -222,7 +223,7 @@ impl<'a> BlockWriter<'a> {
     /// that describes the block, and the block itself.
     pub(super) async fn finish(mut self) -> Result<(Segment, LocalBlock), Error> {
         self.end_frame().await?;
-        self.store_busy_frame().await?;
+        self.finish_compression().await?;
         let mut decompressed = None;
         if let Encoding::Compressed(table) = &self.encoding {
             let (table_bytes, plain) = table.finish().map_err(Error::Disk)?;

@@ -16,7 +16,7 @@ const MAX_READ_AHEAD: usize = 256 << 10;
 /// A read of so many bytes suggests that more will follow.
 const LONG_READ: usize = 2 << 10;
 
-/// A socket that can read ahead. It does not, until [`super::Stream::set_read_ahead`] allows it.
+/// A socket that can read ahead. It begins to do so only after [`super::Stream::set_read_ahead`].
 #[derive(Debug)]
 pub struct BufferedSocket {
     pub(super) socket: Socket,
@@ -71,8 +71,9 @@ impl AsyncRead for BufferedSocket {
     ) -> Poll<io::Result<()>> {
         if !self.has_unread_bytes() {
             let room = buffer.remaining();
-            // The copy is worth it only if it saves a read.
-            if !self.is_flowing || room >= self.limit / 2 {
+            // Read straight into `buffer`, unless reading ahead is likely to save a system call.
+            let should_read_ahead = self.is_flowing && room < self.limit / 2;
+            if !should_read_ahead {
                 ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
                 self.is_flowing = room - buffer.remaining() >= LONG_READ;
                 return Poll::Ready(Ok(()));
