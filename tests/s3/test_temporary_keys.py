@@ -176,6 +176,9 @@ class Roles(WithPolicies):
                 self.refused(code, self.assume, token=token)
         self.assertLessEqual(self.provider.requests, 4, "wrong tokens must not make a node call the provider again and again")
 
+    def test_a_key_that_names_a_real_role_does_not_get_its_own_rights_instead(self):
+        self.refused("ValidationError", service("sts", self.a, ROOT).assume_role, RoleArn=ROLE + self.name, RoleSessionName="test")
+
     def test_an_address_counts_only_if_it_is_verified_and_a_role_needs_a_claim(self):
         self.declare('{ email = "ann@example.org" }')
         statuses = [exchange(self.b, self.token(email="ann@example.org", email_verified=it))[0] for it in (True, False, None)]

@@ -101,7 +101,7 @@ pub(crate) fn refuse(error: &ApiError) -> HttpResponse {
 }
 
 /// Issues a temporary key with at most the rights of the caller's own key, and returns the XML of
-/// the result. `RoleArn` has no effect.
+/// the result.
 async fn assume_role(
     access: &AccessCheck,
     principal: &Principal,
@@ -114,6 +114,16 @@ async fn assume_role(
     }
     // Mark the request first, so that a refusal is recorded too.
     audit(request, None);
+    // Some clients demand a `RoleArn`, so any other is accepted. But whoever names a real role
+    // expects its rights, which may be fewer than those of the key.
+    if let Some(role) = parameters.get("RoleArn").and_then(|arn| role_in(arn).ok())
+        && service.identities()?.roles.contains_key(role)
+    {
+        return Err(invalid(
+            "That role needs a token of its provider. AssumeRole gives the rights of your own \
+             key: narrow them with a policy, and name no existing role.",
+        ));
+    }
     let key = service
         .assume_own_rights(principal, access.key_id(), parameters.terms()?)
         .await
