@@ -57,8 +57,8 @@ impl Blocks {
         Ok(())
     }
 
-    /// Reserves `bytes` for the upload of a block from the trash. If that fails, tries again up to
-    /// [`CHECKS`] times, for about 20 seconds, and then returns the error.
+    /// Reserves `bytes` for the upload of a block from the trash. If the disk is full, tries again
+    /// up to [`CHECKS`] times, and then returns the error.
     ///
     /// Unlike [`Self::await_room`], this needs no sign that room is coming, because the earlier
     /// blocks of the restore give their room back once they are written.
@@ -68,8 +68,10 @@ impl Blocks {
         bytes: u64,
     ) -> Result<(), Error> {
         for _ in 0..CHECKS {
-            if upload.book(bytes).await.is_ok() {
-                return Ok(());
+            match upload.book(bytes).await {
+                Ok(()) => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+                Err(error) => return Err(Error::Disk(error)),
             }
             tokio::time::sleep(PAUSE).await;
         }

@@ -71,7 +71,7 @@ impl Encryption {
             return Ok(());
         }
         let why = "An open network has no secret from which a key could come, so it cannot \
-                   encrypt. Start the nodes without --open.";
+                   encrypt. Give the nodes a network secret or a root key.";
         Err(Error::Conflict("no-encryption", why.to_owned()))
     }
 

@@ -27,8 +27,8 @@ pub(crate) fn check(request: &Request, algorithm: &str) -> Result<(), ApiError> 
         Err(api_error!(
             NotImplemented,
             "An open network has no secret from which a key could come, so it cannot encrypt; \
-             nothing was changed. Start the nodes without --open, or turn off server-side \
-             encryption in the client."
+             nothing was changed. Give the nodes a network secret or a root key, or turn off \
+             server-side encryption in the client."
         ))
     }
 }

@@ -181,7 +181,7 @@ impl Arrivals {
     ) -> Result<Arc<Arrival>, StoreError> {
         // This may wait for a disk, so it comes before the lock.
         let arrival = Arrival::begin(shared, hash, size)
-            .map_err(|error| StoreError(format!("not enough space for block {hash}: {error}")))?;
+            .map_err(|error| StoreError(format!("cannot store block {hash}: {error}")))?;
 
         let mut known = self.known.lock();
         // Another transfer may have been faster.

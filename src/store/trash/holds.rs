@@ -90,7 +90,7 @@ impl Holds {
         }
         if self.0.keys().filter(|(other, _)| *other == owner).count() >= MAX_HOLDS {
             return Err(StoreError(
-                "too many restores are running at once".to_owned(),
+                "too many restores and backups are running at once".to_owned(),
             ));
         }
         self.0.insert((owner, id), new);
