@@ -78,7 +78,7 @@ impl Service {
         name: &str,
         redirect_uri: &str,
     ) -> Result<SignInStart, Error> {
-        let (provider, client_id) = self.client_at(name)?;
+        let (provider, client_id) = self.provider_and_client_id(name)?;
         let published = self.auth.directory.published(name, &provider).await?;
         let endpoint = &published.authorization_endpoint;
         if !is_confidential(endpoint) {
@@ -122,17 +122,23 @@ impl Service {
         issuer: Option<&str>,
     ) -> Result<(TemporaryKey, String), Error> {
         self.require_locked()?;
-        let not_begun = || {
+        let expired_or_foreign = || {
             let why = "This sign-in has expired, or was begun in another browser. Sign in again.";
             Error::Forbidden("sign-in", why.to_owned())
         };
         let opened = self.unseal(PURPOSE, cookie).await?;
-        let (pending, _): (Pending, _) = opened.map_err(|_| not_begun())?;
+        let (pending, _): (Pending, _) = opened.map_err(|_| expired_or_foreign())?;
         let name = &pending.provider;
-        let (provider, client_id) = self.client_at(name)?;
-        let is_same_issuer = issuer.is_none_or(|issuer| issuer == provider.issuer);
-        if pending.state != state || self.now() >= pending.until || !is_same_issuer {
-            return Err(not_begun());
+        let (provider, client_id) = self.provider_and_client_id(name)?;
+        if pending.state != state || self.now() >= pending.until {
+            return Err(expired_or_foreign());
+        }
+        if issuer.is_some_and(|issuer| issuer != provider.issuer) {
+            let why = format!(
+                "This sign-in has come back from another issuer than that of the provider {name}. \
+                 Sign in again, or ask an admin to check the provider's issuer."
+            );
+            return Err(Error::Forbidden("sign-in", why));
         }
 
         let published = self.auth.directory.published(name, &provider).await?;
@@ -144,9 +150,14 @@ impl Service {
         let tokens = redeemed.map_err(refused)?;
         let jwt = Jwt::parse(&tokens.id_token)?;
         let payload = self.verify_jwt(&jwt, name, &provider, &client_id).await?;
-        let is_for_others = payload.get("azp").is_some_and(|party| *party != *client_id);
-        if is_for_others || payload.get("nonce").is_none_or(|it| *it != *pending.nonce) {
+        // `azp`, the authorized party, is the client to which the token was issued.
+        if payload.get("azp").is_some_and(|party| *party != *client_id) {
             return Err(JwtError::Audience.into());
+        }
+        let nonce = payload.get("nonce").and_then(Value::as_str);
+        if nonce != Some(pending.nonce.as_str()) {
+            let why = "The identity token does not have the nonce of this sign-in. Sign in again.";
+            return Err(Error::Invalid("bad-token", why.to_owned()));
         }
 
         let mut claims = claims_of(&payload);
@@ -172,8 +183,9 @@ impl Service {
         Ok((key.await?, person))
     }
 
-    /// Returns the settings of the provider `name`, and the id of the console there.
-    fn client_at(&self, name: &str) -> Result<(Provider, String), Error> {
+    /// Returns the settings of the provider `name`, and the client id that the console has there.
+    /// Fails if it has none, or if this node does not serve clients yet.
+    fn provider_and_client_id(&self, name: &str) -> Result<(Provider, String), Error> {
         self.settings.joining.check(Duty::Clients)?;
         if let Some(provider) = self.provider(&*self.identities()?, name)?
             && let Some(client_id) = provider.client_id.clone()
