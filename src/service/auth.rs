@@ -172,7 +172,7 @@ impl Service {
         Ok(exposure)
     }
 
-    /// Checks an action that needs no right of its own, unless a policy denies it.
+    /// Fails if a policy denies `action` to the principal. It need not be allowed by any.
     pub fn authorize_unless_denied(
         &self,
         principal: &Principal,
@@ -261,8 +261,8 @@ impl Service {
         Ok(())
     }
 
-    /// Checks that the principal's own rights allow `action` on the resource, even if the resource
-    /// is public.
+    /// Checks that the principal's own rights allow `action` on the resource. What is allowed to
+    /// everybody does not count.
     pub fn authorize_private(
         &self,
         principal: &Principal,
@@ -270,7 +270,7 @@ impl Service {
         resource: Resource<'_>,
     ) -> Result<(), Error> {
         if let Resource::Blob(_) = resource {
-            let action = authorizer::outside_buckets(action);
+            let action = authorizer::action_on_node(action);
             return self.authorize_private(principal, action, Resource::Node);
         }
         self.blobs.authorizer.check_own(principal, action, resource)

@@ -41,7 +41,8 @@ const USES_OF_BUCKET: [Action; 4] = [
     Action::CreateObject,
     Action::DeleteObject,
 ];
-/// As if it were the ACL of the resource, this leaves only the principal's own rights.
+/// An ACL to evaluate instead of the real one, so that only the principal's own rights count. A
+/// private ACL cancels all that the bucket allows to everybody.
 const OWN_RIGHTS: Option<Acl> = Some(Acl::Private);
 
 /// Decides what a principal may do. Clones share their state.
@@ -141,7 +142,8 @@ impl Authorizer {
         }
     }
 
-    /// Checks an action that every key may do unless a policy denies it.
+    /// Fails if a `Deny` may apply to `action`, or if a key from STS must not do it. The principal
+    /// needs no `Allow`.
     pub(crate) fn check_not_denied(
         &self,
         principal: &Principal,
@@ -180,6 +182,7 @@ impl Authorizer {
         }
         let question = self.question(action, resource)?;
         if is_open {
+            // An open node allows everything, so only the exposure is left to decide.
             let is_public = resource.bucket().is_none()
                 || (action.is_reading() && question.allows(&Requester::default(), &acls()?, None));
             return Ok(if is_public {
@@ -216,10 +219,10 @@ impl Authorizer {
         question: &Question<'_>,
         identities: &Identities,
     ) -> Result<bool, Error> {
-        let is_read = matches!(question.action, Action::GetObject | Action::ListBucket);
         let Some(link) = principal.link() else {
             return Ok(false);
         };
+        let is_read = matches!(question.action, Action::GetObject | Action::ListBucket);
         if !is_read || !link.may_read || !link.shared.opens(question.resource) {
             return Ok(false);
         }
@@ -231,23 +234,19 @@ impl Authorizer {
         };
 
         self.require_current_settings(question.resource)?;
-        let requester = Requester {
-            is_exempt: false,
-            ..self.requester(&creator, identities)?
-        };
+        let requester = self.requester_behind_link(&creator, identities)?;
         let sharing = Query {
             action: Action::Share,
             target: target_of(Action::Share, question.resource),
             ..question.query(OWN_RIGHTS, circumstances)
         };
-        // The list of a folder with a hole still opens.
-        let least = if question.action == Action::ListBucket {
-            Truth::Maybe
-        } else {
-            Truth::Yes
+        let may_share = match decide(&sharing, &requester).allowed {
+            Truth::Yes => true,
+            // A folder can be listed even if its creator may share only a part of it.
+            Truth::Maybe => question.action == Action::ListBucket,
+            Truth::No => false,
         };
-        Ok(decide(&sharing, &requester).allowed >= least
-            && question.allows(&requester, &[OWN_RIGHTS], circumstances))
+        Ok(may_share && question.allows(&requester, &[OWN_RIGHTS], circumstances))
     }
 
     /// Checks that the creator of the principal's link may presently do `action` on `resource`,
@@ -263,10 +262,7 @@ impl Authorizer {
         };
         self.require_current_settings(resource)?;
         let identities = self.identities()?;
-        let requester = Requester {
-            is_exempt: false,
-            ..self.requester(&creator, &identities)?
-        };
+        let requester = self.requester_behind_link(&creator, &identities)?;
         let circumstances = principal.circumstances.as_deref();
         let question = self.question(action, resource)?;
         let sharing = Query {
@@ -309,21 +305,23 @@ impl Authorizer {
         let record = self.0.store.blob(blob)?.unwrap_or_default();
         let mut versions = record.versions().iter();
         let is_archived = versions.any(|version| version.content.is_archived());
-        let verdict_by_key = record.place().map(|(bucket, key)| match key {
-            // The record of the empty key has the settings of the bucket.
-            "" if !is_foreign => self.check(principal, Action::Admin, Resource::Bucket(bucket)),
+        let verdict_by_key = record.place().map(|(bucket, key)| {
+            if key.is_empty() && !is_foreign {
+                // The record of the empty key has the settings of the bucket.
+                return self.check(principal, Action::Admin, Resource::Bucket(bucket));
+            }
+            let object = Resource::Object(owner, bucket, key);
+            if !is_archived {
+                return self.check(principal, action, object);
+            }
             // By its GUID, an earlier version is never public.
-            _ if is_archived && (is_foreign || !principal.has_key()) => {
-                Err(principal.refusal(action).into())
+            if is_foreign || !principal.has_key() {
+                return Err(principal.refusal(action).into());
             }
-            _ if is_archived => {
-                let object = Resource::Object(owner, bucket, key);
-                if action.is_reading() {
-                    self.check_own(principal, Action::GetObjectVersion, object)?;
-                }
-                self.check_with_acls(principal, action, object, || Ok(vec![OWN_RIGHTS]))
+            if action.is_reading() {
+                self.check_own(principal, Action::GetObjectVersion, object)?;
             }
-            _ => self.check(principal, action, Resource::Object(owner, bucket, key)),
+            self.check_with_acls(principal, action, object, || Ok(vec![OWN_RIGHTS]))
         });
 
         match verdict_by_key {
@@ -350,17 +348,12 @@ impl Authorizer {
         blob: BlobId,
     ) -> Result<Exposure, Error> {
         let verdict = self.check_outside_buckets(principal, action, blob);
-        if verdict.is_err()
-            && action == Action::GetObject
-            && self
-                .0
-                .store
-                .blob(blob)?
-                .as_ref()
-                .is_some_and(is_public_blob)
-        {
-            self.require_current(Resource::Blob(blob))?;
-            return Ok(Exposure::Public);
+        if verdict.is_err() && action == Action::GetObject {
+            let record = self.0.store.blob(blob)?;
+            if record.as_ref().is_some_and(is_public_blob) {
+                self.require_current(Resource::Blob(blob))?;
+                return Ok(Exposure::Public);
+            }
         }
         verdict
     }
@@ -393,11 +386,10 @@ impl Authorizer {
             && link.shared.opens(Resource::Blob(blob))
             && action == Action::GetObject
         {
-            // An upload returns a link even to a key without the right to read.
-            if self
-                .check_for_creator(principal, Action::ReadNode, Resource::Node)
-                .is_err()
-            {
+            let reading = self.check_for_creator(principal, Action::ReadNode, Resource::Node);
+            if reading.is_err() {
+                // An upload returns a link even to a key without the right to read. That link works
+                // while its creator may still upload, and no `Deny` forbids them to read.
                 self.check_for_creator(principal, Action::CreateBlob, Resource::Node)?;
                 let mut creator = creator_of_link(principal).ok_or(principal.refusal(action))?;
                 creator.circumstances.clone_from(&principal.circumstances);
@@ -405,7 +397,7 @@ impl Authorizer {
             }
             return Ok(Exposure::Shared);
         }
-        match self.check(principal, outside_buckets(action), Resource::Node) {
+        match self.check(principal, action_on_node(action), Resource::Node) {
             Err(Error::Denied(_)) => Err(principal.refusal(action).into()),
             verdict => verdict,
         }
@@ -423,7 +415,7 @@ impl Authorizer {
         if !action.is_reading() {
             // The write fails either way, but only a client with this right on the whole node is
             // told the reason.
-            self.check(principal, outside_buckets(action), Resource::Node)?;
+            self.check(principal, action_on_node(action), Resource::Node)?;
             return Err(Error::OtherOwner(
                 "This bucket belongs to another owner, and only that owner's nodes can change it.",
             ));
@@ -480,6 +472,20 @@ impl Authorizer {
         Ok(requester)
     }
 
+    /// Returns the `creator` of a link as the evaluator sees them. A bucket's `Deny` applies even
+    /// to the links of the root key and the admin key, although these keys are exempt from it.
+    fn requester_behind_link<'a>(
+        &self,
+        creator: &'a Principal,
+        identities: &'a Identities,
+    ) -> Result<Requester<'a>, Error> {
+        Ok(Requester {
+            is_exempt: false,
+            ..self.requester(creator, identities)?
+        })
+    }
+
+    /// Adds the policies and the limits of `scope` to `requester`. Fails if this node lacks one.
     fn add_scope<'a>(
         &self,
         requester: &mut Requester<'a>,
@@ -568,6 +574,8 @@ impl Authorizer {
         Ok(())
     }
 
+    /// Fails if this node's disk was too full to store a change of the record `blob` that may have
+    /// restricted access.
     fn require_stored(&self, blob: BlobId) -> Result<(), Error> {
         let missed = self.0.driver.missed_restrictions();
         if missed.is_some_and(|missed| missed.affects(blob)) {
@@ -592,7 +600,8 @@ impl Question<'_> {
         }
     }
 
-    /// Returns whether `requester` may do this to a resource with any of these ACLs.
+    /// Returns whether `requester` may do the action under every one of `acls`. They belong to
+    /// concurrent versions, and a client can ask for whichever it likes.
     fn allows(
         &self,
         requester: &Requester<'_>,
@@ -618,7 +627,8 @@ impl Question<'_> {
     /// Returns who else may see a response that rests on what is allowed to everybody.
     fn exposure(&self, acls: &[Option<Acl>], circumstances: Option<&Circumstances>) -> Exposure {
         let stranger = Requester::default();
-        // The zip of a folder has each object that its client may read.
+        // The zip of a folder has each object that its client may read, so a condition can make it
+        // differ from client to client.
         let is_conditional_folder =
             !matches!(self.resource, Resource::Object(..)) && self.depends_on_circumstances();
         if !self.action.is_reading() || is_conditional_folder {
@@ -627,8 +637,9 @@ impl Question<'_> {
         if self.allows(&stranger, acls, None) {
             return Exposure::Public;
         }
-        // Other sites may embed the response, unless it took a chosen address. Their scripts could
-        // otherwise read it through a browser that has such an address.
+        // A condition has allowed the request. Ask again without the client's address: if the
+        // address was needed, the scripts of other sites must not get the response through a
+        // browser that has such an address.
         let from_outside = circumstances.map(|circumstances| Circumstances {
             address: Ipv4Addr::UNSPECIFIED.into(),
             ..circumstances.clone()
@@ -694,9 +705,12 @@ fn allows_in_part(query: &Query<'_>, bucket: &str, requester: &Requester<'_>) ->
         };
         decide(&query, requester).allowed != Truth::No
     };
-    let may_be_implied = requester.name.is_some() || query.action.is_for_strangers();
-    decision.allowed == Truth::Yes
-        || (may_be_implied && decision.denied == Truth::No && uses.iter().any(is_possible))
+    if decision.allowed == Truth::Yes {
+        return true;
+    }
+    let has_key = requester.name.is_some();
+    let may_be_implied = has_key || query.action.is_for_strangers();
+    may_be_implied && decision.denied == Truth::No && uses.iter().any(is_possible)
 }
 
 /// Returns what the patterns of a policy must match for `action` on `resource`.
@@ -715,7 +729,7 @@ pub(super) fn target_of(action: Action, resource: Resource<'_>) -> Target<'_> {
 }
 
 /// Returns the action on the node that stands for `action` on a blob outside buckets.
-pub(super) fn outside_buckets(action: Action) -> Action {
+pub(super) fn action_on_node(action: Action) -> Action {
     const EQUIVALENTS: [(Action, Action); 5] = [
         (Action::GetObject, Action::ReadNode),
         (Action::Share, Action::ReadNode),
@@ -727,12 +741,14 @@ pub(super) fn outside_buckets(action: Action) -> Action {
     equivalent.map_or(Action::Admin, |pair| pair.1)
 }
 
-/// Returns the creator of the principal's link, as if they had sent the visitor's request.
+/// Returns the creator of the principal's link, without the circumstances of the request. Returns
+/// `None` if there is no link, and for the visitor of a site.
 fn creator_of_link(principal: &Principal) -> Option<Principal> {
     let (_, identity) = principal.link()?.creator.as_ref()?;
     Some(identity.clone().into())
 }
 
+/// Fails if the principal has a key from STS, and `action` is one of [`LASTING`].
 fn check_not_lasting(principal: &Principal, action: Action) -> Result<(), Denial> {
     if principal.temporary.is_some() && LASTING.contains(&action) {
         return Err(Denial::Temporary);

@@ -35,7 +35,8 @@ const TYPICAL_OF_NODE: [Action; 4] = [
 ];
 
 impl Authorizer {
-    /// Returns `principal` as the evaluator sees it. A role stands for anybody who has it.
+    /// Returns `principal` as the evaluator sees it, but without the name of a subject, so that the
+    /// answer holds for anybody who has its roles.
     fn typical_requester<'a>(
         &self,
         principal: &'a Principal,
@@ -43,7 +44,7 @@ impl Authorizer {
     ) -> Result<Requester<'a>, Error> {
         let mut requester = self.requester(principal, identities)?;
         if principal.subject().is_some() {
-            // An empty name is no usable value of a variable, so that might stand for anything.
+            // With an empty name, the evaluator treats `${aws:username}` as unknown.
             requester.name = Some(String::new());
         }
         Ok(requester)
@@ -51,9 +52,9 @@ impl Authorizer {
 }
 
 impl Service {
-    /// Returns whether `who` may do `action` somewhere under `path`, which is `BUCKET/PREFIX`, by
-    /// other grounds than a public prefix.
-    pub(crate) async fn adds_to_public(
+    /// Returns whether `who` may do `action` somewhere under `path`, which is `BUCKET/PREFIX`. What
+    /// is allowed to everybody does not count.
+    pub(crate) async fn has_own_right_under(
         &self,
         who: &str,
         action: Action,
@@ -118,6 +119,8 @@ impl Service {
         })
     }
 
+    /// Returns the principal for `who`: the id of a key, `role/NAME`, or `*` for a client without a
+    /// key. For a role, it makes up a subject with just the claims that the role requires.
     async fn principal_named(&self, who: &str) -> Result<Principal, Error> {
         let unknown = || {
             let why = format!("{who} is neither a valid key, nor role/NAME of a role, nor *.");
@@ -158,6 +161,7 @@ impl Service {
 
         let identities = self.blobs.authorizer.identities()?;
         let requester = self.blobs.authorizer.requester(principal, &identities)?;
+        // Lists the rights that may allow `actions` under a bucket and a prefix, or on the node.
         let rights = |actions: &[Action], place: Option<(&str, &str)>| {
             let mut names = Vec::new();
             for &action in actions {
@@ -180,10 +184,10 @@ impl Service {
         };
 
         let mut permissions = BTreeSet::from([rights(&TYPICAL_OF_NODE, None)]);
-        for (beginning, is_open) in places_of(&requester) {
+        for (beginning, is_prefix) in places_of(&requester) {
             let (bucket, prefix) = beginning.split_once('/').unwrap_or((&beginning, ""));
             let rights = rights(&TYPICAL, Some((bucket, prefix)));
-            if is_open && !rights.is_empty() {
+            if is_prefix && !rights.is_empty() {
                 permissions.insert(format!("{rights}:{beginning}*"));
             }
         }
@@ -197,10 +201,10 @@ impl Service {
         let identities = self.blobs.authorizer.identities()?;
         let requester = self.blobs.authorizer.requester(principal, &identities)?;
         let mut patterns = BTreeSet::new();
-        for (beginning, is_open) in places_of(&requester) {
+        for (beginning, is_prefix) in places_of(&requester) {
             patterns.insert(match beginning.split_once('/') {
                 Some((bucket, _)) => bucket.to_owned(),
-                None if is_open => format!("{beginning}*"),
+                None if is_prefix => format!("{beginning}*"),
                 None => beginning,
             });
         }
@@ -208,7 +212,8 @@ impl Service {
     }
 }
 
-/// Returns where the policies of `requester` may allow something.
+/// Returns where the policies of `requester` may allow something. Each place is the text with which
+/// its paths begin, and whether that is a prefix rather than a whole path.
 fn places_of(requester: &Requester<'_>) -> BTreeSet<(String, bool)> {
     let mut places = BTreeSet::new();
     if requester.has_all_rights {

@@ -43,7 +43,7 @@ impl Service {
     ) -> Result<(), Error> {
         self.require_locked()?;
         let blob = Identities::blob(self.buckets.owner);
-        let is_changed = self.change_system_record(blob, |record| {
+        let writing = self.change_system_record(blob, |record| {
             let before = Identities::of(record);
             let mut after = before.clone();
             change(&mut after)?;
@@ -59,7 +59,8 @@ impl Service {
             let record = is_changed.then_some(SystemRecord::Identities(after));
             Ok((record, is_changed))
         });
-        if is_changed.await? {
+        let is_changed = writing.await?;
+        if is_changed {
             self.blobs.make_visible(blob).await;
         }
         Ok(())
@@ -83,7 +84,8 @@ impl Service {
         )
     }
 
-    /// Adds or replaces the provider `name`. A change ends the sessions of its roles.
+    /// Adds or replaces the provider `name` in `identities`. If its settings change, its roles get
+    /// new ids, which ends their sessions.
     pub fn set_provider(
         &self,
         identities: &mut Identities,
@@ -116,14 +118,15 @@ impl Service {
                     return Err(Error::Conflict("in-use", why));
                 }
             }
-            removed("policy", name, identities.policies.remove(name))
+            require_found("policy", name, identities.policies.remove(name))
         })
         .await
     }
 
     /// Removes the role `name`, which ends its sessions and their links.
     pub async fn remove_role(&self, consent: &Consent, name: &str) -> Result<(), Error> {
-        let remove = |all: &mut Identities| removed("role", name, all.roles.remove(name));
+        let remove = |all: &mut Identities| require_found("role", name, all.roles.remove(name));
+        // Try the removal on a copy, so that the client confirms the end of the links too.
         self.barriers.pass().await?;
         let before = self.identities()?;
         let mut after = Identities::clone(&before);
@@ -137,7 +140,7 @@ impl Service {
     /// Removes the provider `name`, unless a role names it.
     pub async fn remove_provider(&self, consent: &Consent, name: &str) -> Result<(), Error> {
         self.change_identities(consent, |all| {
-            removed("provider", name, all.providers.remove(name))
+            require_found("provider", name, all.providers.remove(name))
         })
         .await
     }
@@ -155,7 +158,8 @@ pub fn set_policy(identities: &mut Identities, name: &str, text: &str) -> Result
     Ok(())
 }
 
-/// Adds or replaces the role `name`. Its sessions end unless only its rights change.
+/// Adds or replaces the role `name`. If its provider or its claims change, it gets a new id, which
+/// ends its sessions.
 pub fn set_role(identities: &mut Identities, name: &str, setup: &RoleSetup) -> Result<(), Error> {
     let mut role = Role {
         id: random_id()?,
@@ -226,7 +230,8 @@ pub fn check_policy_names(
 }
 
 fn check_provider(provider: &Provider) -> Result<(), Error> {
-    // With its keys in the settings, the issuer of workloads is only a name.
+    // The node calls the issuer to fetch its keys, or to sign people in. Otherwise the issuer is
+    // only a name, and need not be a URL.
     let is_called = provider.jwks.is_none() || provider.client_id.is_some();
     if provider.issuer.is_empty() || (is_called && !http::is_confidential(&provider.issuer)) {
         return Err(invalid(
@@ -255,9 +260,13 @@ fn check_provider(provider: &Provider) -> Result<(), Error> {
     Ok(())
 }
 
-fn removed<T>(kind: &str, name: &str, entry: Option<T>) -> Result<(), Error> {
-    let missing = || Error::NotFound("unknown-name", format!("There is no {kind} {name}."));
-    entry.map(drop).ok_or_else(missing)
+/// Fails if a removal has found no `entry`. `kind` and `name` describe it in the error.
+fn require_found<T>(kind: &str, name: &str, entry: Option<T>) -> Result<(), Error> {
+    if entry.is_none() {
+        let why = format!("There is no {kind} {name}.");
+        return Err(Error::NotFound("unknown-name", why));
+    }
+    Ok(())
 }
 
 fn random_id() -> Result<u64, Error> {

@@ -64,11 +64,11 @@ impl Service {
         // Clients send the last line break of their token's file.
         let jwt = Jwt::parse(token.trim())?;
         let identities = self.identities()?;
-        let wanted_provider = role.and_then(|role| identities.roles.get(role));
+        let wanted_role = role.and_then(|role| identities.roles.get(role));
 
         // Two providers may have one issuer, each with an audience of its own.
         for name in identities.providers.keys() {
-            if wanted_provider.is_none_or(|role| role.provider == *name)
+            if wanted_role.is_none_or(|role| role.provider == *name)
                 && let Some(provider) = self.provider(&identities, name)?
                 && let Some(audience) = provider.audience()
                 && jwt.is_addressed(&provider.issuer, audience)
@@ -146,8 +146,8 @@ fn admit(
     Ok(admitted)
 }
 
-/// Keeps the values of the smallest claims that fit into a session. A condition on any other allows
-/// nothing, and denies all that it can.
+/// Returns `claims` with as many of the smallest values as fit into [`CLAIM_BUDGET`]. The others
+/// become [`Claim::Omitted`]: a condition on one of those never allows, and always denies.
 fn within_budget(mut claims: Claims) -> Claims {
     let size = |claim: &Claim| serde_json::to_vec(claim).map_or(usize::MAX, |json| json.len());
     let mut by_size = Vec::from_iter(claims.values_mut());

@@ -158,11 +158,14 @@ impl Principal {
         })))
     }
 
-    /// Adds the circumstances of the request. They are examined only if a policy can apply.
+    /// Adds the circumstances of the request. Calls `circumstances` only if a policy can apply.
     pub fn under(mut self, circumstances: impl FnOnce() -> Circumstances) -> Self {
         if !self.is_above_policies() {
             let mut circumstances = circumstances();
-            circumstances.may_be_rebound &= !self.has_key();
+            if self.has_key() {
+                // A page that attacks by DNS rebinding has no key.
+                circumstances.may_be_rebound = false;
+            }
             self.circumstances = Some(Arc::new(circumstances));
         }
         self
@@ -229,9 +232,12 @@ impl Principal {
     pub fn guessable_key(&self) -> Option<u64> {
         let is_chosen = matches!(self.identity, Identity::Root)
             || self.issued_key().is_some_and(|key| key.chosen_id.is_some());
-        self.identity
-            .number()
-            .filter(|_| is_chosen && self.temporary.is_none())
+        // The secret of a temporary key is a hash, even if that of its parent was chosen.
+        if is_chosen && self.temporary.is_none() {
+            self.identity.number()
+        } else {
+            None
+        }
     }
 
     /// Returns whether the client has a valid key of any scope, or needs none because the node is

@@ -21,8 +21,8 @@ const HOUR: u64 = 3600 * 1000;
 pub(super) struct KeyUses(RwLock<BTreeMap<KeyId, WallTime>>);
 
 impl Blobs {
-    /// Refuses a policy that names a key by an id under which policies do not know it. Its
-    /// statement would have no effect.
+    /// Refuses a policy that names the successor of a rotated key by its own id. Policies know a
+    /// successor by the id of the original key, so the statement would have no effect.
     pub(crate) fn check_named_keys(&self, policy: &Policy) -> Result<(), Error> {
         let access = self.driver.access()?;
         for id in policy.named_keys() {
@@ -98,7 +98,8 @@ impl Service {
         }
     }
 
-    /// Writes the uses to the ledger that it does not have yet: one for each key and hour at most.
+    /// Writes the last use of each key to the ledger, unless the ledger has that hour already. Also
+    /// forgets the uses of keys that the ledger no longer has.
     pub(crate) async fn save_uses_of_keys(&self) {
         let Ok(access) = self.driver.access() else {
             return;

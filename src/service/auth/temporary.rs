@@ -84,13 +84,17 @@ pub fn is_temporary_id(id: &str) -> bool {
 }
 
 /// Returns the id under which the ledger records that a person has ended the session `id`.
+///
+/// The ledger treats that as the revocation of a link. So the id has the form of a link's: the
+/// creator's bits come from the subject, and the others from a hash of `id`.
 fn ledger_id(id: &str, subject: &Subject) -> KeyId {
     let hash = blake3::hash(id.as_bytes());
     let bits = u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default());
     KeyId(LINK_BIT | (subject.number().0 & CREATOR_BITS) | (bits & !CREATOR_BITS))
 }
 
-fn key_of(signer: &IssuedKey) -> DataKey {
+/// Derives from the secret of `signer` the key that encrypts tokens and derives their secrets.
+fn sealing_key_of(signer: &IssuedKey) -> DataKey {
     let secret = signer.secret.reveal().as_bytes();
     ContentHash(blake3::derive_key(
         "gossip-cdn 2027 signer of sessions",
@@ -99,7 +103,9 @@ fn key_of(signer: &IssuedKey) -> DataKey {
     .into()
 }
 
-fn secret_of(signer: &DataKey, id: &str, token: &str, parent: Option<&Secret>) -> Secret {
+/// Derives the secret of the temporary key `id`. `parent` is the secret of the key whose rights it
+/// has, if any.
+fn derive_secret(signer: &DataKey, id: &str, token: &str, parent: Option<&Secret>) -> Secret {
     let inputs = [id, token, parent.map_or("", Secret::reveal)].map(str::as_bytes);
     let hash = signer.keyed_hash("gossip-cdn 2027 secret of a temporary key", &inputs);
     Secret::new(ContentHash(hash).to_string())
@@ -119,8 +125,8 @@ impl Service {
         if matches!(principal.identity, Identity::Admin) {
             return Err(Denial::AdminKeyAtSts.into());
         }
-        // No session is found here, so none can begin another.
-        let parent = self.find_configured_or_issued(key_id, principal).await?;
+        // This fails for a session or a temporary key, so that neither can issue another.
+        let parent = self.secret_of_lasting_key(key_id, principal).await?;
         let authorizer = &self.blobs.authorizer;
         authorizer.check_not_denied(principal, Action::AssumeRole, Resource::Node)?;
 
@@ -131,8 +137,9 @@ impl Service {
             .await
     }
 
-    /// Returns the secret of the lasting key with which `principal` has authenticated.
-    async fn find_configured_or_issued(
+    /// Returns the secret of the key `key_id`, with which `principal` has authenticated. Fails if
+    /// that is a session or a temporary key, or if the key was replaced meanwhile.
+    async fn secret_of_lasting_key(
         &self,
         key_id: &str,
         principal: &Principal,
@@ -147,7 +154,8 @@ impl Service {
         Ok(key.secret)
     }
 
-    /// Issues a temporary key that expires at `latest` at the latest.
+    /// Issues a temporary key with the rights of `source`. It lasts as long as `request` says, but
+    /// not beyond `latest`. `parent` is the secret of the source, if that is a key.
     pub(super) async fn issue_temporary(
         &self,
         source: Source,
@@ -170,14 +178,15 @@ impl Service {
         let id = format!("{TEMPORARY_PREFIX}{random:016X}");
         let (token, signer) = self.seal(&id, &terms).await?;
         Ok(TemporaryKey {
-            secret: secret_of(&signer, &id, &token, parent),
+            secret: derive_secret(&signer, &id, &token, parent),
             id,
             token,
             until: terms.until,
         })
     }
 
-    /// Returns the secret and the principal of the temporary key `ID/TOKEN`.
+    /// Returns the secret and the principal of the temporary key `ID/TOKEN`. The inner error says
+    /// why the key is not valid, and the outer one that this node cannot find out.
     pub(super) async fn find_temporary_key(
         &self,
         full_id: &str,
@@ -191,7 +200,7 @@ impl Service {
             return Ok(Err(Invalid::Expired(terms.until)));
         }
 
-        let is_from_sts = !matches!(terms.source, Source::Person(_));
+        let is_sign_in = matches!(terms.source, Source::Person(_));
         let mut parent_secret = None;
         let mut principal = match terms.source {
             Source::Key(parent_id, number) => {
@@ -207,19 +216,20 @@ impl Service {
             Source::Workload(subject) | Source::Person(subject) => {
                 let access = self.driver.access()?;
                 let ledger = access.ledger();
-                let has_left =
-                    !is_from_sts && ledger.is_revoked(ledger_id(id, &subject), terms.until);
-                if has_left || self.identities()?.roles_of(&subject).is_none() {
+                let has_signed_out =
+                    is_sign_in && ledger.is_revoked(ledger_id(id, &subject), terms.until);
+                if has_signed_out || self.identities()?.roles_of(&subject).is_none() {
                     return Ok(Err(Invalid::Revoked));
                 }
                 Identity::Subject(Arc::new(subject)).into()
             }
         };
-        if is_from_sts {
+        // Only the keys from STS are restricted. A person who has signed in may also share links.
+        if !is_sign_in {
             let Terms { until, policy, .. } = terms;
             principal.temporary = Some(Arc::new(TemporaryTerms { until, policy }));
         }
-        let secret = secret_of(&signer, id, token, parent_secret.as_ref());
+        let secret = derive_secret(&signer, id, token, parent_secret.as_ref());
         Ok(Ok(KnownKey { secret, principal }))
     }
 
@@ -248,7 +258,7 @@ impl Service {
         value: &impl Serialize,
     ) -> Result<(String, DataKey), Error> {
         let signer = self.signer().await?;
-        let key = key_of(&signer);
+        let key = sealing_key_of(&signer);
         let json = serde_json::to_vec(value).map_err(Error::internal)?;
         let encrypted = key.encrypt_bytes(purpose.as_bytes(), "sealed", &json);
         let bytes = [&signer.id.0.to_be_bytes()[..], &encrypted].concat();
@@ -266,16 +276,19 @@ impl Service {
             return Ok(Err(Invalid::Unknown));
         };
         let key = match self.valid_key(KeyId(u64::from_be_bytes(*signer))).await? {
-            // A client knows the secret of its own key, so that must not sign.
-            Ok(signer) if signer.is_signer() => key_of(&signer),
+            // Only a signer counts. A client knows the secret of its own key, and could forge tokens
+            // with that.
+            Ok(signer) if signer.is_signer() => sealing_key_of(&signer),
             Ok(_) => return Ok(Err(Invalid::Unknown)),
             Err(why) => return Ok(Err(why)),
         };
-        let json = key.decrypt_bytes(purpose.as_bytes(), "sealed", encrypted);
-        let value = json
-            .ok()
-            .and_then(|json| serde_json::from_slice(&json).ok());
-        Ok(value.map(|value| (value, key)).ok_or(Invalid::Unknown))
+        let Ok(json) = key.decrypt_bytes(purpose.as_bytes(), "sealed", encrypted) else {
+            return Ok(Err(Invalid::Unknown));
+        };
+        match serde_json::from_slice(&json) {
+            Ok(value) => Ok(Ok((value, key))),
+            Err(_) => Ok(Err(Invalid::Unknown)),
+        }
     }
 
     /// Returns a valid signer. Issues one if this node knows none.

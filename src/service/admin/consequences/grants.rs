@@ -212,7 +212,7 @@ impl Service {
             Action::PutBucketPolicy,
             Action::ManageAccess,
         ] {
-            if self.adds_to_public(&holder, action, path).await? != Truth::No {
+            if self.has_own_right_under(&holder, action, path).await? != Truth::No {
                 return Ok(true);
             }
         }

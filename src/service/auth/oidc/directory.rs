@@ -88,7 +88,8 @@ impl Directory {
         self.keys(name, provider).await
     }
 
-    /// Returns the endpoints and the keys of a provider. Fails if it has never answered.
+    /// Returns the endpoints and the keys of a provider, and fetches them first if that is due. If
+    /// the fetch fails, returns the previous ones. Fails if the provider has never answered.
     pub(super) async fn published(
         &self,
         name: &str,
@@ -119,7 +120,8 @@ impl Directory {
         published.cloned().map_err(|why| unreachable(name, why))
     }
 
-    /// Returns the state of the provider `name`, which begins again when its settings change.
+    /// Returns the cached state of the provider `name`. Creates an empty one if there is none, or
+    /// if the provider's settings have changed.
     fn entry(&self, name: &str, provider: &Provider) -> Arc<Mutex<Entry>> {
         let mut entries = self.0.lock();
         if let Some((settings, entry)) = entries.get(name)

@@ -197,7 +197,8 @@ impl Service {
     }
 }
 
-/// Trades the code of a sign-in for its tokens.
+/// Exchanges the code of a sign-in for its tokens. Sends the client's secret by Basic
+/// authentication if the provider supports that, and otherwise in the form.
 async fn redeem(
     provider: &Provider,
     client_id: &str,
@@ -216,14 +217,15 @@ async fn redeem(
     if let Some(secret) = &provider.secret
         && (methods.is_empty() || supports("client_secret_basic"))
     {
-        // RFC 6749, section 2.3.1: both are encoded like the fields of a form.
+        // RFC 6749, section 2.3.1: the id and the secret are encoded like the fields of a form. So
+        // encode `ID=SECRET`, and turn that into `ID:SECRET`.
         let pair = form(&[(client_id, secret.reveal())]).replacen('=', ":", 1);
         let mut request = Fetch::get(&published.token_endpoint);
         request.authorization = Some(format!("Basic {}", STANDARD.encode(pair)));
         request.form = Some(form(&fields));
         let tokens = fetch_json(provider, request).await;
-        // A client may be registered for the other method, and LemonLDAP::NG 2.16 does not decode
-        // the header.
+        // After a failure, try the form too: the client may be registered for only that method, and
+        // LemonLDAP::NG 2.16 does not decode the header.
         if tokens.is_ok() || !supports("client_secret_post") {
             return tokens;
         }
