@@ -151,20 +151,16 @@ impl Service {
             ..KeyQuery::default()
         };
         let mut room = limit / u64::from(log.days.max(1));
-        for kind in self
-            .store
-            .objects(self.buckets.owner, &log.to, query)?
-            .folders
-        {
+        let page = self.store.objects(self.buckets.owner, &log.to, query)?;
+        for kind in page.folders {
             let prefix = format!("{kind}{day}/");
             room = room.saturating_sub(self.size_of_files(&log.to, &prefix, key).await?);
         }
-        // A node that gives no space keeps none of the file.
-        Ok(if space.given == 0 {
-            room
-        } else {
-            room.min(spare_room)
-        })
+        if space.given == 0 {
+            // A node that gives no space keeps none of the file, so its own room does not matter.
+            return Ok(room);
+        }
+        Ok(room.min(spare_room))
     }
 
     /// Adds up the sizes of the objects under `prefix`, except for the one with the key `except`.
@@ -212,10 +208,10 @@ impl Service {
         let options = WriteOptions::default();
         let blob = self.buckets.id(bucket, key);
         let target = self.blobs.target(Some(blob), Some(bucket), &options)?;
-        // A log has the addresses of visitors, and what they have asked for.
-        let plan = self
-            .encryption
-            .plan_object(&object, self.encryption.is_available())?;
+        // Encrypt wherever that is possible, because a log has the addresses of visitors, and what
+        // they have asked for.
+        let should_encrypt = self.encryption.is_available();
+        let plan = self.encryption.plan_object(&object, should_encrypt)?;
         let chunks = stream::iter([Ok::<_, Error>(lines)]);
         let kept = self
             .blobs

@@ -159,10 +159,12 @@ impl Trail {
         if section == Section::Routine && !self.admit_routine(&entry.actor, line.len()) {
             return None;
         }
-        if section == Section::Changes && self.is_full_for(&entry.actor) {
-            section = Section::Routine;
-        } else if section == Section::Changes {
-            *self.0.shares.lock().entry(entry.actor).or_default() += line.len() as u64;
+        if section == Section::Changes {
+            if self.is_full_for(&entry.actor) {
+                section = Section::Routine;
+            } else {
+                *self.0.shares.lock().entry(entry.actor).or_default() += line.len() as u64;
+            }
         }
         let mut all = self.0.waiting.lock();
         let waiting = all.entry(section).or_default();
@@ -202,14 +204,16 @@ impl Service {
     /// Adds `entry` to a section of the trail. Waits until a change of settings is on this node's
     /// disk. If the disk fails, the entry is saved later.
     pub async fn record(&self, section: Section, entry: AuditEntry) {
-        if let Some(queued) = self.blobs.queue_entry(section, entry)
-            && section == Section::Changes
-        {
-            self.blobs.save_section(queued).await;
+        let Some(actual_section) = self.blobs.queue_entry(section, entry) else {
+            return;
+        };
+        // A change is saved at once, even if it has gone to the routine entries.
+        if section == Section::Changes {
+            self.blobs.save_section(actual_section).await;
         }
     }
 
-    /// Adds a change to the trail whose client has left, so that nobody waits for the disk.
+    /// Queues a change whose client has disconnected. Does not wait until it is on the disk.
     pub fn record_abandoned(&self, entry: AuditEntry) {
         self.blobs.queue_entry(Section::Changes, entry);
     }

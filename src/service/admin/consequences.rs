@@ -36,7 +36,7 @@ use serde::Serialize;
 pub(crate) use self::bucket::changes_of_bucket;
 pub use self::consent::{Consent, Naming};
 pub use self::credentials::{key_fact, link_fact};
-pub use self::grants::GrantQuery;
+pub use self::grants::GrantFilter;
 pub use self::owner::identity_facts;
 
 /// One thing that settings say.
@@ -100,7 +100,7 @@ impl Fact {
         }
     }
 
-    /// Returns the consequence of this fact's beginning. A new protection needs no mention.
+    /// Returns the consequence of adding this fact. A new safeguard has none.
     pub fn begins(&self) -> Option<Consequence> {
         match self.kind {
             Kind::Grant => Some(self.consequence(Effect::Exposes, verb_for(self.topic))),
@@ -111,7 +111,7 @@ impl Fact {
         }
     }
 
-    /// Returns the consequence of this fact's end.
+    /// Returns the consequence of removing this fact. A safeguard that was off has none.
     pub fn ends(&self) -> Option<Consequence> {
         match self.kind {
             Kind::Safeguard(0) => None,
@@ -154,7 +154,8 @@ pub fn compare(before: &[Fact], after: &[Fact]) -> Vec<Consequence> {
     consequences.into_iter().collect()
 }
 
-/// Returns the verb for a new grant. Some facts name a right, and the others a thing that has one.
+/// Returns the verb for a new grant: "grants" if its text names a right, such as public read
+/// access, and "adds" if it names a thing, such as a key.
 fn verb_for(topic: Topic) -> &'static str {
     use Topic::{BucketPolicy, Cors, Policy, Public, PublicFile};
     if matches!(topic, Public | PublicFile | BucketPolicy | Policy | Cors) {

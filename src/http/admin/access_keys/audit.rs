@@ -6,7 +6,7 @@ use gossip_cdn_protocol::WallTime;
 use gossip_cdn_schema::access::audit::{AuditResponse, GrantsResponse};
 use gossip_cdn_schema::time::{Span, parse_rfc3339};
 use gossip_cdn_service::admin::audit::AuditQuery;
-use gossip_cdn_service::admin::consequences::GrantQuery;
+use gossip_cdn_service::admin::consequences::GrantFilter;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
@@ -64,14 +64,14 @@ pub(crate) async fn list_grants(
     Query(query): Query<GrantsQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let query = GrantQuery {
+    let filter = GrantFilter {
         path: query.path.unwrap_or_default(),
         created_by: query.created_by,
         since: parse_time(&service, query.since)?,
         includes_files: query.files,
     };
     service.barriers.pass().await?;
-    let grants = Box::pin(service.grants(&query)).await?;
+    let grants = Box::pin(service.grants(&filter)).await?;
     Ok(uncached_json(GrantsResponse { grants }))
 }
 

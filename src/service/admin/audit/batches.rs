@@ -61,6 +61,8 @@ impl Blobs {
         is_unsaved || waiting.get(&section).is_some_and(|it| !it.lines.is_empty())
     }
 
+    /// Moves the waiting lines of `section` into batches, and writes those. A batch whose write has
+    /// failed is written again before a new one begins.
     async fn write_batches(&self, section: Section) -> Result<(), Error> {
         let state = &self.trail.0;
         let mut open = state.open[section as usize].lock().await;
@@ -69,12 +71,14 @@ impl Blobs {
         while left > 0 || open.is_unsaved {
             let now = self.driver.now().0;
             let is_old = |(_, born): (Uuid, u64)| now.abs_diff(born) > MAX_AGE;
-            if !open.is_unsaved && (open.lines.len() >= FULL || open.name.is_none_or(is_old)) {
+            let needs_new_batch = open.lines.len() >= FULL || open.name.is_none_or(is_old);
+            if needs_new_batch && !open.is_unsaved {
                 let id = Uuid::from_bytes(clock::random_bytes().map_err(Error::internal)?);
                 open.name = Some((id, now));
                 open.lines.clear();
             }
-            left = left.saturating_sub(self.fill(section, &mut open));
+            let moved_bytes = self.fill(section, &mut open);
+            left = left.saturating_sub(moved_bytes);
             self.write_batch(section, &open).await?;
             open.is_unsaved = false;
         }

@@ -17,10 +17,12 @@ pub(crate) struct PendingDelete<'a> {
 }
 
 impl PendingDelete<'_> {
-    /// Records the delete, unless its `result` shows that it has changed nothing.
+    /// Records the delete, unless its `result` shows that it has changed nothing. This only updates
+    /// or discards the entry; dropping `self` then queues it.
     pub(crate) fn finish(mut self, result: &Result<Written, Error>) {
         match (result, &mut self.entry) {
             (Ok(written), Some(entry)) if !written.is_repeat => entry.result = "done".to_owned(),
+            // The delete may still take effect, so the entry stays "undecided".
             (Err(Error::Undecided | Error::Unreplicated), _) => {}
             _ => self.entry = None,
         }
@@ -45,6 +47,8 @@ impl Blobs {
         }
     }
 
+    /// Returns the entry for `write` with the result "undecided". Returns `None` if it deletes no
+    /// file or version, or if this node keeps no trail.
     fn entry_for(&self, author: &Principal, write: &Write) -> Option<AuditEntry> {
         if !self.trail.0.is_kept {
             return None;
@@ -88,7 +92,8 @@ impl Blobs {
         Some(entry)
     }
 
-    /// Returns `None` for a hidden record, and for the settings of a bucket.
+    /// Returns an entry that names the file which `write` deletes. Returns `None` for a hidden
+    /// record, and for the settings of a bucket.
     fn entry_for_tombstone(&self, write: &Write) -> Option<AuditEntry> {
         let blob = write.blob.filter(|blob| !blob.is_hidden())?;
         let record = self.store.blob(blob).ok().flatten().unwrap_or_default();

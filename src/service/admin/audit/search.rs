@@ -42,8 +42,8 @@ impl AuditQuery {
     }
 }
 
-/// Returns a gap for each section that is about full, at the time of its oldest batch. `batches`
-/// has the latest first.
+/// Returns a gap entry for each section that is nine tenths full, because it may have lost older
+/// entries. The gap has the time of the section's oldest batch. `batches` has the latest first.
 fn gaps_before(batches: &[AuditBatch]) -> Vec<AuditEntry> {
     let mut gaps = Vec::new();
     for (section, what) in [
@@ -83,6 +83,8 @@ impl Service {
             latest_first.retain(|gap| period.contains(&gap.time));
             let mut unreadable = 0;
             for batch in batches.iter().filter(|batch| batch.last >= query.since) {
+                // One entry beyond the limit shows that there are more. Once even that one is later
+                // than this batch, no further batch can change the result.
                 let last_needed = latest_first.get(query.limit);
                 if last_needed.is_some_and(|entry| entry.time > rfc3339(batch.last)) {
                     break;

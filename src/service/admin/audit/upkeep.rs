@@ -44,7 +44,8 @@ pub(super) fn bound_of(section: Section) -> u64 {
 }
 
 impl Service {
-    /// Keeps the trail of the node whose data folder is `folder`. Returns only at an open node.
+    /// Runs the job of the trail forever. `folder` is the node's data folder. At an open node,
+    /// which keeps no trail, returns at once.
     pub async fn keep_trail(&self, folder: &Path) {
         if !self.blobs.trail.0.is_kept {
             return;
@@ -88,7 +89,8 @@ impl Service {
         }
     }
 
-    /// Says for each actor how many routine entries were beyond its rate, and begins a new minute.
+    /// Queues an entry for each actor that has exceeded its rate of routine entries, with the number
+    /// that were left out. Resets the rates for the next minute.
     fn record_left_out(&self) {
         let rates = mem::take(&mut *self.blobs.trail.0.rates.lock());
         for (actor, rate) in rates.into_iter().filter(|(_, rate)| rate.left_out > 0) {
@@ -102,6 +104,7 @@ impl Service {
         }
     }
 
+    /// Records a gap if entries were dropped because a queue was full, and resets their count.
     async fn record_dropped(&self) {
         let mut dropped = 0;
         for waiting in self.blobs.trail.0.waiting.lock().values_mut() {
@@ -123,8 +126,10 @@ impl Service {
         Ok(id.zip(root.map(|root| rfc3339(root.since))))
     }
 
-    /// Removes the batches that are too old or beyond their bound, and counts the others. Any node
-    /// removes those of all nodes, because their own may be gone.
+    /// Removes the batches that are too old or beyond their bound, and counts the share of each
+    /// actor in the others. It removes those of all nodes, because a batch may outlive its node.
+    ///
+    /// `counted` caches the counts between calls, so that only changed batches are decrypted.
     async fn tidy_trail(&self, counted: &mut Counted) -> Result<(), Error> {
         let batches = self.blobs.batches().await?;
         let (kept, surplus) = split_surplus(batches, self.reached_time());
@@ -141,21 +146,14 @@ impl Service {
         let count = move || {
             let mut counted = Counted::new();
             for batch in kept.iter().filter(|it| it.section == Section::Changes) {
-                let known = earlier.remove(&batch.id);
-                let known = known.filter(|(bytes, _)| *bytes == batch.bytes);
-                let count = || {
-                    let mut shares = BTreeMap::new();
-                    for (entry, bytes) in entries_of(batch, owner, &keyring).unwrap_or_default() {
-                        let is_of_old_root_key = |(id, since): &(String, String)| {
-                            entry.actor == *id && entry.time < *since
-                        };
-                        if !root.as_ref().is_some_and(is_of_old_root_key) {
-                            *shares.entry(entry.actor).or_default() += bytes as u64;
-                        }
+                let shares = match earlier.remove(&batch.id) {
+                    Some((length, shares)) if length == batch.bytes => shares,
+                    Some(_) | None => {
+                        let entries = entries_of(batch, owner, &keyring).unwrap_or_default();
+                        bytes_by_actor(entries, root.as_ref())
                     }
-                    (batch.bytes, shares)
                 };
-                counted.insert(batch.id, known.unwrap_or_else(count));
+                counted.insert(batch.id, (batch.bytes, shares));
             }
             counted
         };
@@ -168,6 +166,25 @@ impl Service {
         *self.blobs.trail.0.shares.lock() = shares;
         Ok(())
     }
+}
+
+/// Adds up the lengths of `entries` for each actor. `root` has the id of the root key, and the time
+/// since which it has its secret. Its entries from before that time do not count.
+fn bytes_by_actor(
+    entries: Vec<(AuditEntry, usize)>,
+    root: Option<&(String, String)>,
+) -> BTreeMap<String, u64> {
+    let mut shares: BTreeMap<String, u64> = BTreeMap::new();
+    for (entry, bytes) in entries {
+        if let Some((id, since)) = root
+            && entry.actor == *id
+            && entry.time < *since
+        {
+            continue;
+        }
+        *shares.entry(entry.actor).or_default() += bytes as u64;
+    }
+    shares
 }
 
 /// Splits `batches`, the latest first, into those that stay and those that go. Nothing expires

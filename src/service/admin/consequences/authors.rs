@@ -10,7 +10,7 @@ use crate::blobs::Blobs;
 
 impl Fact {
     /// Returns whether this fact gives or deletes something. Only such a fact has an author.
-    pub(super) fn is_active(&self) -> bool {
+    pub(super) fn needs_author(&self) -> bool {
         matches!(self.kind, Kind::Grant | Kind::Route | Kind::Deletion)
     }
 
@@ -24,7 +24,7 @@ impl Fact {
         topics.contains(&grant.topic) && grant.overlaps(&self.path)
     }
 
-    /// Returns whether some path begins both with that of this fact and with `path`.
+    /// Returns whether this fact's path begins with `path`, or the other way round.
     pub(super) fn overlaps(&self, path: &str) -> bool {
         self.path.starts_with(path) || path.starts_with(&self.path)
     }
@@ -53,9 +53,12 @@ impl Blobs {
         stored.and_then(open).unwrap_or_default()
     }
 
-    /// Returns the authors that the record `blob` has after `principal` has changed its facts from
-    /// `before` to `after`. A node without a key records none, so that it can still take access
-    /// away.
+    /// Returns the encrypted authors to store in the record `blob` when `principal` changes its
+    /// facts from `before` to `after`. `principal` becomes the author of each new or widened fact,
+    /// and the others keep their `stored` authors.
+    ///
+    /// A node that lacks the data key returns `None` instead of failing, so that it can still take
+    /// access away.
     pub(crate) fn sign_facts(
         &self,
         blob: BlobId,
@@ -74,7 +77,7 @@ impl Blobs {
         let lifted = Vec::from_iter(before.iter().filter(is_lifted));
 
         let mut authors = Authors::default();
-        for fact in after.iter().filter(|fact| fact.is_active()) {
+        for fact in after.iter().filter(|fact| fact.needs_author()) {
             let fingerprint = fact.fingerprint();
             let is_widened = lifted.iter().any(|restriction| restriction.restricts(fact));
             if is_widened || !before.contains(fact) {

@@ -27,12 +27,22 @@ pub(crate) fn changes_of_bucket(
         &encryption.facts_of_bucket(owner, name, before),
         &encryption.facts_of_bucket(owner, name, after),
     );
-    // A rule guards and routes nothing before its site begins, or after that has ended.
-    if before.site.is_none() || after.site.is_none() {
-        let is_route = |it: &Consequence| it.topic == Topic::Site && it.effect == Effect::Changes;
-        consequences.retain(|it| it.topic != Topic::Guard && !is_route(it));
+    if before.site.is_some() && after.site.is_some() {
+        return consequences;
     }
+
+    // If the change creates or removes the whole site, leave out the guards and the routes of its
+    // rules. A password that ends with its site, for example, exposes nothing.
+    consequences.retain(|consequence| !is_about_site_rule(consequence));
     consequences
+}
+
+/// Returns whether `consequence` is about a guard or a route of a site.
+fn is_about_site_rule(consequence: &Consequence) -> bool {
+    let is_guard = consequence.topic == Topic::Guard;
+    // Adding or removing a fact of the kind `Route` has the effect `Changes`.
+    let is_route = consequence.topic == Topic::Site && consequence.effect == Effect::Changes;
+    is_guard || is_route
 }
 
 impl Encryption {
@@ -152,7 +162,8 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
     facts.list
 }
 
-/// Returns the days of a retention, counted twice if nobody can bypass it.
+/// Returns a number by which to compare retentions: their days, doubled in compliance mode. So a
+/// change from compliance to governance for the same period counts as a reduction.
 fn strength_of(retention: DefaultRetention) -> u64 {
     match retention.mode {
         LockMode::Governance => retention.period.days(),
@@ -161,7 +172,8 @@ fn strength_of(retention: DefaultRetention) -> u64 {
 }
 
 impl Facts<'_> {
-    /// Adds a fact about the keys under `prefix`.
+    /// Adds a fact about the keys under `prefix`. `detail` has the values that `text` leaves out,
+    /// and is `()` if there are none.
     fn add(
         &mut self,
         kind: Kind,

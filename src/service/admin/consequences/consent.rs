@@ -45,19 +45,26 @@ pub struct Consent {
 }
 
 impl Naming {
+    /// Returns whether a request of this kind obviously asks for `consequence`, which then needs no
+    /// confirmation. Only the removal of something can be unnamed.
     fn names(self, consequence: &Consequence) -> bool {
-        let is_removal = if matches!(consequence.topic, Topic::Guard | Topic::Deny) {
-            consequence.effect == Effect::Exposes
+        // Removing a restriction exposes something, and removing anything else ends it.
+        let is_restriction = matches!(consequence.topic, Topic::Guard | Topic::Deny);
+        let effect_of_removal = if is_restriction {
+            Effect::Exposes
         } else {
-            consequence.effect == Effect::Ends
+            Effect::Ends
         };
+        if consequence.effect != effect_of_removal {
+            return true;
+        }
         let unnamed: &[Topic] = match self {
             Self::Everything => &[],
             Self::Settings => &[Topic::Link, Topic::AccessLog, Topic::Guard],
             Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny],
             Self::File => &[Topic::Link, Topic::Guard, Topic::Deny, Topic::SiteName],
         };
-        !(is_removal && unnamed.contains(&consequence.topic))
+        !unnamed.contains(&consequence.topic)
     }
 }
 
@@ -89,8 +96,11 @@ impl Consent {
 }
 
 impl Blobs {
-    /// Accepts `consequences` for a request, or fails with [`Error::NeedsConsent`]. A request with
-    /// several steps passes the list of all steps first.
+    /// Adds `consequences` to those that `consent` has accepted. Fails with [`Error::NeedsConsent`]
+    /// if the new ones need a confirmation, or if the client has confirmed another list.
+    ///
+    /// A request with several steps first passes the consequences of all of them. Each single step
+    /// then adds nothing new, and succeeds.
     pub(crate) fn accept(
         &self,
         consent: &Consent,
@@ -103,7 +113,9 @@ impl Blobs {
         if new.is_empty() {
             return Ok(());
         }
-        if !new.iter().copied().all(takes_access_away) {
+        // A key that has filled its share of the audit trail may still take access away.
+        let only_takes_away = new.iter().copied().all(takes_access_away);
+        if !only_takes_away {
             self.trail.check_share(&consent.author)?;
         }
 
@@ -124,7 +136,8 @@ impl Blobs {
         Ok(())
     }
 
-    /// Replaces the consequences that `viewer` may not see with their number.
+    /// Returns `list` as `viewer` may see it. Unless they may manage access, the consequences for
+    /// links and access logs are replaced with counts, such as "ends 2 links".
     fn visible_to(&self, viewer: &Principal, mut list: Vec<Consequence>) -> Vec<Consequence> {
         let may = self
             .authorizer
@@ -166,8 +179,10 @@ impl Service {
     }
 }
 
+/// Returns whether `consequence` can belong to a change that only takes access away.
 fn takes_access_away(consequence: &Consequence) -> bool {
-    // Making a folder private lets its links upload again, and must never be refused for that.
+    // Any consequence for a link counts. Making a folder private lets its links upload again, and
+    // must never be refused for that.
     consequence.topic == Topic::Link
         || (consequence.effect == Effect::Ends && consequence.topic != Topic::Protection)
 }

@@ -42,6 +42,7 @@ pub(super) fn invitation_fact(id: KeyId, invitation: &IssuedInvitation) -> Fact 
     Fact::new(Kind::Grant, Topic::Invitation, &id.to_string(), "", text)
 }
 
+/// Returns one consequence for each of `links`, which says that it ends.
 fn ends_of(links: &[StoredLink]) -> impl Iterator<Item = Consequence> {
     links.iter().filter_map(|link| link_fact(link).ends())
 }
@@ -55,7 +56,7 @@ impl Service {
         Ok(links)
     }
 
-    /// Returns the ends of the stored links that depend on the key `id`.
+    /// Returns a consequence for each stored link that ends if the key `id` is revoked.
     pub async fn side_effects_of_revoking(&self, id: KeyId) -> Result<Vec<Consequence>, Error> {
         let mut links = self.valid_links().await?;
         let access = self.driver.access()?;
@@ -66,8 +67,8 @@ impl Service {
         Ok(ends_of(&links).collect())
     }
 
-    /// Returns the ends of the stored links whose creators lose a role if the identities become
-    /// `after`.
+    /// Returns a consequence for each stored link that ends if the identities become `after`,
+    /// because its creator loses a role.
     pub async fn side_effects_of_roles(
         &self,
         after: &Identities,

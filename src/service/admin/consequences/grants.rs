@@ -22,7 +22,7 @@ const MAX_FILES: usize = 1000;
 
 /// Which grants to list.
 #[derive(Debug, Default)]
-pub struct GrantQuery {
+pub struct GrantFilter {
     /// Only those that may reach something under `BUCKET` or `BUCKET/PREFIX`; empty for all.
     pub path: String,
     /// Only those that this key has made, or a key that it has issued, and so on.
@@ -40,10 +40,10 @@ struct Grant {
 }
 
 impl Service {
-    /// Lists the grants that `query` selects, as this node knows them.
-    pub async fn grants(&self, query: &GrantQuery) -> Result<Vec<GrantResponse>, Error> {
+    /// Lists the grants that `filter` selects, as this node knows them.
+    pub async fn grants(&self, filter: &GrantFilter) -> Result<Vec<GrantResponse>, Error> {
         self.require_locked()?;
-        let mut path = query.path.trim_start_matches('/').to_owned();
+        let mut path = filter.path.trim_start_matches('/').to_owned();
         if !path.is_empty() && !path.contains('/') {
             path.push('/');
         }
@@ -55,17 +55,21 @@ impl Service {
 
         let mut grants = self.grants_in_settings()?;
         grants.extend(self.credential_grants().await?);
-        if let Some(creator) = &query.created_by {
+        if let Some(creator) = &filter.created_by {
             let is_theirs = |author: &Author| author.descends_from(creator);
             grants.retain(|grant| grant.author.as_ref().is_some_and(is_theirs));
         }
-        if query.includes_files {
+        // Public files have no known author, so they are added after the filter by creator.
+        if filter.includes_files {
             grants.extend(self.public_files(&path).await?);
         }
 
         let mut listed = Vec::new();
         for Grant { fact, author } in grants {
-            let is_older = author.as_ref().is_some_and(|it| Some(it.at) < query.since);
+            let is_older = match (&author, filter.since) {
+                (Some(author), Some(since)) => author.at < since,
+                _ => false,
+            };
             if !is_older && self.may_reach(&fact, &path).await? {
                 listed.push(GrantResponse {
                     kind: fact.topic,
@@ -86,7 +90,7 @@ impl Service {
         let mut grants = Vec::new();
         let mut add = |blob: BlobId, authors: Option<&Encrypted<Authors>>, facts: Vec<Fact>| {
             let authors = self.blobs.open_authors(blob, authors);
-            for fact in facts.into_iter().filter(Fact::is_active) {
+            for fact in facts.into_iter().filter(Fact::needs_author) {
                 let author = authors.of(fact.fingerprint()).cloned();
                 grants.push(Grant { fact, author });
             }
@@ -152,7 +156,8 @@ impl Service {
                 continue;
             }
             let name = &bucket.name;
-            for (index, key) in self.public_keys(name, prefix).await?.iter().enumerate() {
+            let keys = self.keys_with_public_acl(name, prefix).await?;
+            for (index, key) in keys.iter().enumerate() {
                 let path = format!("{name}/{key}");
                 let mut text = format!("public read access to {path}");
                 if index == MAX_FILES {
@@ -166,7 +171,7 @@ impl Service {
     }
 
     /// Returns the keys under `prefix` with a public ACL, but at most one more than [`MAX_FILES`].
-    async fn public_keys(&self, bucket: &str, prefix: &str) -> Result<Vec<String>, Error> {
+    async fn keys_with_public_acl(&self, bucket: &str, prefix: &str) -> Result<Vec<String>, Error> {
         let mut keys = Vec::new();
         let visit = |listed: ListedObject| {
             if self.has_public_acl(bucket, &listed.key)? {
@@ -200,7 +205,8 @@ impl Service {
         } else if fact.topic == Topic::Role {
             format!("role/{}", fact.name)
         } else {
-            return Ok(fact.overlaps(path) && !fact.path.is_empty());
+            // A fact without a path, such as a domain, is about no files.
+            return Ok(!fact.path.is_empty() && fact.overlaps(path));
         };
         for action in [
             Action::GetObject,

@@ -131,11 +131,13 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, settings: &Sit
         fact(Kind::Restriction, Topic::Guard, site, text)
     };
 
-    // A visitor must be in the lists of all rules for a place, so each of several lists is a fact.
-    let listing = |what: &str, list_of: fn(&SiteRule) -> &Option<Vec<String>>| {
-        let is_alike =
-            |it: &&SiteRule| (&it.host, &it.path) == (host, path) && list_of(it).is_some();
-        if settings.rules.iter().filter(is_alike).count() > 1 {
+    // Returns the fact of a guard that has a list of logins or signers. A visitor must be in the
+    // lists of all rules for a place. So if there are several, the list becomes the fact's detail,
+    // and removing one of the rules shows as lifting a guard.
+    let guard_with_list = |what: &str, list_of: fn(&SiteRule) -> &Option<Vec<String>>| {
+        let has_list_here =
+            |it: &&SiteRule| it.host == *host && it.path == *path && list_of(it).is_some();
+        if settings.rules.iter().filter(has_list_here).count() > 1 {
             guard(what).with_detail(list_of(rule))
         } else {
             guard(what)
@@ -143,7 +145,7 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, settings: &Sit
     };
 
     if let Some(logins) = password {
-        facts.push(listing("password", |it| &it.password));
+        facts.push(guard_with_list("password", |it| &it.password));
         for login in logins {
             let user = login.split(':').next().unwrap_or_default();
             let text = format!("the login {user} for {place}");
@@ -157,7 +159,7 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, settings: &Sit
         facts.push(guard("rate limit").with_detail(rate));
     }
     if let Some(names) = signed_by {
-        facts.push(listing("need of a signature", |it| &it.signed_by));
+        facts.push(guard_with_list("need of a signature", |it| &it.signed_by));
         for name in names {
             let text = format!("the URLs and cookies that {name} signs for {place}");
             facts.push(
@@ -197,7 +199,7 @@ fn place_of(site: &str, host: Option<&str>, path: &str) -> String {
     format!("{}{path} of the site {site}", host.unwrap_or_default())
 }
 
-/// Returns `rule` without its guards, unless it has nothing else.
+/// Returns `rule` without its guards. Returns `None` if it has only guards.
 fn routing_of(rule: &SiteRule) -> Option<SiteRule> {
     let routing = SiteRule {
         password: None,
@@ -216,7 +218,8 @@ fn routing_of(rule: &SiteRule) -> Option<SiteRule> {
     (routing != empty).then_some(routing)
 }
 
-/// Returns false only if no request can match both rules.
+/// Returns whether a request may match both rules. It compares only the literal beginnings of their
+/// paths, so it returns true in case of doubt.
 fn may_overlap(one: &SiteRule, other: &SiteRule) -> bool {
     let fixed_part = |rule: &SiteRule| {
         let is_literal = |letter: &char| letter.is_ascii_alphanumeric() || *letter == '/';
@@ -250,12 +253,10 @@ impl Service {
             .await?
             .unwrap_or_default();
         let mut consequences = Vec::new();
-        for password in head
-            .releases
-            .iter()
-            .take(1)
-            .flat_map(|live| &live.passwords)
-        {
+        let Some(live_release) = head.releases.first() else {
+            return Ok(consequences);
+        };
+        for password in &live_release.passwords {
             let text = format!("the password for {}", place_of(name, None, &password.path));
             let guard = fact(Kind::Restriction, Topic::Guard, name, text);
             if site.uses_releases() {

@@ -31,12 +31,14 @@ impl Blobs {
             }
             let path = link_fact(&link).path;
             let (_, prefix) = path.split_once('/').unwrap_or_default();
-            let refusals = [before, after].map(|config| refuses_uploads(config, name, prefix));
-            let (effect, verb) = match refusals {
-                [Truth::No, Truth::No] | [Truth::Yes, Truth::Yes] => continue,
-                [Truth::Maybe, Truth::Maybe] => (Effect::Changes, "changes"),
-                [Truth::No, _] | [_, Truth::Yes] => (Effect::Ends, "ends"),
-                [Truth::Yes, _] | [_, Truth::No] => (Effect::Exposes, "grants"),
+            let refused_before = refuses_uploads(before, name, prefix);
+            let refused_after = refuses_uploads(after, name, prefix);
+            // `Maybe` means that some uploads are refused, and others are not.
+            let (effect, verb) = match (refused_before, refused_after) {
+                (Truth::No, Truth::No) | (Truth::Yes, Truth::Yes) => continue,
+                (Truth::Maybe, Truth::Maybe) => (Effect::Changes, "changes"),
+                (Truth::No, _) | (_, Truth::Yes) => (Effect::Ends, "ends"),
+                (Truth::Yes, _) | (_, Truth::No) => (Effect::Exposes, "grants"),
             };
             consequences.push(Consequence {
                 effect,
