@@ -63,6 +63,7 @@ impl LinkAliases {
 
         let data_key = credentials.as_ref().and_then(NodeCredentials::data_key);
         let data_key = data_key.as_ref().map(|signed| &signed.key);
+        // New lines are hashed with the current data key, but a stored one may have an earlier key.
         let known = credentials.map(|own| own.secrets.data_keys);
         let known = Vec::from_iter(known.unwrap_or_default());
 
@@ -77,7 +78,8 @@ impl LinkAliases {
         let mut root = None;
         if let Some(key) = &settings.root_key {
             let mut alias = alias_for_key(&stored, &known, &key.id, &key.secret)?;
-            // Another node has replaced this key, but this node keeps it.
+            // Another node has replaced this key and revoked its alias, but this node still has the
+            // key. With no stored lines, `alias_for_key` draws a new alias.
             if is_revoked(driver, alias) {
                 alias = alias_for_key("", &known, &key.id, &key.secret)?;
             }
@@ -89,9 +91,9 @@ impl LinkAliases {
             if current != stored {
                 revoke_and_save(&file, &stored, &current, root.is_some(), driver).await?;
             }
-            match root.zip(settings.root_key.as_ref()) {
-                Some((alias, key)) => register(driver, alias, key).await,
-                None => Ok(()),
+            match (root, &settings.root_key) {
+                (Some(alias), Some(key)) => register_root_alias(driver, alias, key).await,
+                _ => Ok(()),
             }
         };
         if let Err(error) = save.await {
@@ -144,6 +146,7 @@ fn alias_for_key(
     let new_alias = KeyId(u64::from_be_bytes(clock::random_bytes()?) | LINK_BIT);
     // A line has an alias and a hash of its key, so it matches only if the key is unchanged.
     let stored_alias = aliases_in(stored).find(|alias| {
+        // The hash was made with one of the data keys, or without any.
         let mut hashed_with = data_keys.iter().map(Some).chain([None]);
         hashed_with.any(|data_key| stored.contains(&format_line(*alias, data_key, id, secret)))
     });
@@ -229,8 +232,9 @@ fn is_revoked(driver: &Handle, alias: KeyId) -> bool {
     access.is_ok_and(|access| access.ledger().is_revoked(alias, NEVER))
 }
 
-/// Tells the owner's other nodes for which root key `alias` stands, unless the ledger has that.
-async fn register(driver: &Handle, alias: KeyId, key: &RootKey) -> Result<(), Error> {
+/// Records in the ledger that `alias` stands for the root key `key`, unless it has that already.
+/// The ledger gets only a fingerprint of the key.
+async fn register_root_alias(driver: &Handle, alias: KeyId, key: &RootKey) -> Result<(), Error> {
     if driver.access()?.ledger().root_alias(alias).is_some() {
         return Ok(());
     }

@@ -110,9 +110,12 @@ impl LedgerKey {
     /// and yields no secret: the operator may use that secret again, so nobody may test guesses
     /// against it.
     fn into_known_key(self) -> Result<KnownKey, Invalid> {
+        // A signer only encrypts session tokens. No client may authenticate with it.
+        if self.key.is_signer() {
+            return Err(Invalid::Unknown);
+        }
         let secret = self.key.secret.clone();
         let principal = match self.validity {
-            _ if self.key.is_signer() => return Err(Invalid::Unknown),
             Ok(()) => Identity::Issued(Arc::new(self.key)).into(),
             Err(why) if self.key.chosen_id.is_some() => return Err(why),
             Err(why) => Principal::rejected(Denial::Key(why)),
@@ -295,8 +298,10 @@ impl Service {
             match find(access.ledger()) {
                 Ok(entry) => {
                     let key = entry.key.clone();
-                    // The metrics are how an operator learns that the store has failed.
-                    if key.is_signer() || !key.scope.is_only_for_metrics() {
+                    // A key that can only read the metrics works even if this node misses
+                    // revocations, because they are how an operator learns of the failed store.
+                    let is_for_metrics = !key.is_signer() && key.scope.is_only_for_metrics();
+                    if !is_for_metrics {
                         self.require_revocations()?;
                     }
                     let validity = access.check_key(&key, self.now());

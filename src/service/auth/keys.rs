@@ -130,7 +130,8 @@ impl Service {
         request: KeyRequest,
     ) -> Result<IssuedKey, Error> {
         self.check_key_request(&request)?;
-        if request.scope.names().next().is_some() {
+        let names_policies = request.scope.names().next().is_some();
+        if names_policies {
             self.barriers.pass().await?;
             check_policy_names(&*self.identities()?, &request.scope, "The key")?;
         }
@@ -138,7 +139,7 @@ impl Service {
         let mut id = random_key_id()?;
         let mut secret = random_secret()?;
         if let Some(chosen) = &request.chosen {
-            let (existing_key, next_id) = self.claim_chosen(&request, chosen).await?;
+            let (existing_key, next_id) = self.check_chosen_id(&request, chosen).await?;
             if let Some(key) = existing_key {
                 return Ok(key);
             }
@@ -170,21 +171,22 @@ impl Service {
         Ok(key)
     }
 
-    /// Fails if [`Self::issue_key`] would refuse the request although its policies exist. Writes
-    /// nothing.
+    /// Fails if [`Self::issue_key`] would refuse the request. Writes nothing, and does not check
+    /// that the key's policies exist, because the client may be about to add them.
     pub async fn check_issue(&self, consent: &Consent, request: &KeyRequest) -> Result<(), Error> {
         self.check_key_request(request)?;
-        if let Some(chosen) = &request.chosen
-            && let (None, _) = self.claim_chosen(request, chosen).await?
-        {
-            self.check_chosen_secret(&chosen.id, &chosen.secret)?;
+        if let Some(chosen) = &request.chosen {
+            let (existing_key, _) = self.check_chosen_id(request, chosen).await?;
+            if existing_key.is_none() {
+                self.check_chosen_secret(&chosen.id, &chosen.secret)?;
+            }
         }
         self.accept(consent, request.consequences())
     }
 
     /// Returns the key that meets `request` already, if there is one, and the [`KeyId`] for a new
     /// key with its `chosen` id. Fails if that id belongs to a key that may not be replaced.
-    async fn claim_chosen(
+    async fn check_chosen_id(
         &self,
         request: &KeyRequest,
         chosen: &ChosenKey,
@@ -192,7 +194,8 @@ impl Service {
         let (existing_key, next_id) = self.look_up_chosen(&chosen.id).await?;
         let is_id_unused = matches!(existing_key, Err(Invalid::Unknown));
         let equal_key = existing_key.ok().filter(|key| request.is_met_by(key));
-        if equal_key.is_none() && !is_id_unused && !chosen.may_replace {
+        let belongs_to_other_key = !is_id_unused && equal_key.is_none();
+        if belongs_to_other_key && !chosen.may_replace {
             let why = format!(
                 "Another key has or had the id {}. `gossip-cdn apply` replaces it.",
                 chosen.id

@@ -136,8 +136,9 @@ impl Service {
     ) -> Result<(), Error> {
         let contents = token.contents;
         let is_admin = self.allows(principal, Action::ManageAccess, Resource::Node);
-        let own = self.heir_of(self.creator(principal)?)?;
-        if own != self.heir_of(contents.creator)? && !is_admin {
+        let own_heir = self.heir_of(self.creator(principal)?)?;
+        let is_own_link = own_heir == self.heir_of(contents.creator)?;
+        if !is_own_link && !is_admin {
             return Err(principal.refusal(Action::ManageAccess).into());
         }
 
@@ -266,16 +267,16 @@ impl Service {
     /// Returns the key that has created a link, or its last successor, if that is still valid. The
     /// caller has checked that the alias of a configured key is not revoked.
     async fn identity_of(&self, creator: Creator) -> Result<Result<Identity, Invalid>, Error> {
-        Ok(match self.heir_of(creator)? {
-            Creator::AdminKey(_) => Ok(Identity::Admin),
-            Creator::RootKey(_) => Ok(Identity::Root),
-            Creator::Issued(id) => self
-                .valid_key(id)
-                .await?
-                .map(Arc::new)
-                .map(Identity::Issued),
-            Creator::Subject(_) => Err(Invalid::Unknown),
-        })
+        match self.heir_of(creator)? {
+            Creator::AdminKey(_) => Ok(Ok(Identity::Admin)),
+            Creator::RootKey(_) => Ok(Ok(Identity::Root)),
+            Creator::Issued(id) => {
+                let key = self.valid_key(id).await?;
+                Ok(key.map(|key| Identity::Issued(Arc::new(key))))
+            }
+            // A person is no key. Only the record of a stored link has their identity.
+            Creator::Subject(_) => Ok(Err(Invalid::Unknown)),
+        }
     }
 
     /// Returns the key that has the links of `creator` now, after all rotations.
@@ -303,8 +304,8 @@ impl Service {
         Ok(creator)
     }
 
-    /// Checks that the principal may share what a link would open. The rights to get and to list do
-    /// not include that.
+    /// Checks that the principal may share what a link would open. That is an action of its own:
+    /// the rights to get and to list do not include it.
     fn authorize_sharing(&self, principal: &Principal, shared: &Shared) -> Result<(), Error> {
         let owner = self.buckets.owner;
         let require = |resource| self.authorize_private(principal, Action::Share, resource);

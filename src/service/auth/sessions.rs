@@ -75,11 +75,11 @@ impl<'a> SessionId<'a> {
             u64::from_be_bytes(hash.as_bytes().first_chunk().copied().unwrap_or_default())
         };
         let hash_bits = hash_of(self.text) & !CREATOR_BITS;
-        let creator_bits = CREATOR_BITS
-            & match self.parent.parse() {
-                Ok(KeyId(parent)) => parent,
-                Err(_) => hash_of(self.parent), // Only a generated key has a numeric id.
-            };
+        let parent_number = match self.parent.parse() {
+            Ok(KeyId(parent)) => parent,
+            Err(_) => hash_of(self.parent), // Only a generated key has a numeric id.
+        };
+        let creator_bits = parent_number & CREATOR_BITS;
         KeyId(LINK_BIT | creator_bits | hash_bits)
     }
 }

@@ -105,7 +105,12 @@ fn sealing_key_of(signer: &IssuedKey) -> DataKey {
 
 /// Derives the secret of the temporary key `id`. `parent` is the secret of the key whose rights it
 /// has, if any.
-fn derive_secret(signer: &DataKey, id: &str, token: &str, parent: Option<&Secret>) -> Secret {
+fn secret_of_temporary_key(
+    signer: &DataKey,
+    id: &str,
+    token: &str,
+    parent: Option<&Secret>,
+) -> Secret {
     let inputs = [id, token, parent.map_or("", Secret::reveal)].map(str::as_bytes);
     let hash = signer.keyed_hash("gossip-cdn 2027 secret of a temporary key", &inputs);
     Secret::new(ContentHash(hash).to_string())
@@ -178,7 +183,7 @@ impl Service {
         let id = format!("{TEMPORARY_PREFIX}{random:016X}");
         let (token, signer) = self.seal(&id, &terms).await?;
         Ok(TemporaryKey {
-            secret: derive_secret(&signer, &id, &token, parent),
+            secret: secret_of_temporary_key(&signer, &id, &token, parent),
             id,
             token,
             until: terms.until,
@@ -229,7 +234,7 @@ impl Service {
             let Terms { until, policy, .. } = terms;
             principal.temporary = Some(Arc::new(TemporaryTerms { until, policy }));
         }
-        let secret = derive_secret(&signer, id, token, parent_secret.as_ref());
+        let secret = secret_of_temporary_key(&signer, id, token, parent_secret.as_ref());
         Ok(Ok(KnownKey { secret, principal }))
     }
 
@@ -276,8 +281,8 @@ impl Service {
             return Ok(Err(Invalid::Unknown));
         };
         let key = match self.valid_key(KeyId(u64::from_be_bytes(*signer))).await? {
-            // Only a signer counts. A client knows the secret of its own key, and could forge tokens
-            // with that.
+            // Only a signer counts. A client knows the secret of its own key, and could forge
+            // tokens with that.
             Ok(signer) if signer.is_signer() => sealing_key_of(&signer),
             Ok(_) => return Ok(Err(Invalid::Unknown)),
             Err(why) => return Ok(Err(why)),

@@ -122,7 +122,8 @@ impl Service {
                     require(Action::PutObjectLegalHold)?;
                     require(Action::DeleteObjectVersion)
                 }
-                // Both operations of S3 can remove all tags.
+                // S3 removes all tags by deleting them or by putting an empty set, so either right
+                // is enough.
                 Annotation::Tags(tags) if tags.0.is_empty() => require(Action::PutObjectTagging)
                     .or_else(|_| require(Action::DeleteObjectTagging)),
                 Annotation::Tags(_) => require(Action::PutObjectTagging),

@@ -291,21 +291,27 @@ impl Service {
         Some(self.subject_behind(link)?.name)
     }
 
-    /// Returns the person whom [`Self::person_behind`] names.
+    /// Returns the person who has created a link. Returns `None` if a key has created it, if one of
+    /// the person's roles has ended, or if this node cannot decrypt the record.
     pub(crate) fn subject_behind(&self, link: &StoredLink) -> Option<Subject> {
-        self.subject_of(link).ok()??.ok()
+        let Ok(Some(Ok(subject))) = self.subject_of(link) else {
+            return None;
+        };
+        Some(subject)
     }
 
-    /// Returns the person who has created a link, unless one of their roles has ended; `None` if a
-    /// key has created it.
+    /// Decrypts the person who has created a link. Returns `None` if a key has created it, and the
+    /// inner error if one of the person's roles has ended.
     fn subject_of(&self, link: &StoredLink) -> Result<Option<Result<Subject, Invalid>>, Error> {
         let Some(encrypted) = &link.subject else {
             return Ok(None);
         };
         let blob = link.id().blob(self.buckets.owner);
         let subject = self.encryption.keyring()?.decrypt(blob, encrypted)?;
-        let has_roles = self.identities()?.roles_of(&subject).is_some();
-        Ok(Some(has_roles.then_some(subject).ok_or(Invalid::Revoked)))
+        if self.identities()?.roles_of(&subject).is_none() {
+            return Ok(Some(Err(Invalid::Revoked)));
+        }
+        Ok(Some(Ok(subject)))
     }
 
     /// Reads a link from the local store. The inner error says whether the link is unknown or
@@ -354,6 +360,8 @@ impl Service {
         })
     }
 
+    /// Returns whether a client with these `rights` may see and revoke `link`: it is an admin, or
+    /// its key has created the link, perhaps before a rotation.
     fn may_manage(&self, rights: &LinkRights, link: &StoredLink) -> Result<bool, Error> {
         Ok(rights.is_admin || self.heir_of(link.creator)? == self.heir_of(rights.creator)?)
     }

@@ -123,7 +123,8 @@ impl Service {
             .incarnation
             .ok_or(Error::UnknownBucket)?;
         let may_read = author.link().is_some_and(|link| link.may_read);
-        // A new key must not take a name out of what a policy denies.
+        // Check the name that the client has sent before it is changed. Otherwise a prefix could
+        // move the file out of what a policy denies.
         self.blobs.authorize_upload(author, Some(&object))?;
         object.key = self.key_for_link_upload(&object, may_read, visit)?;
         object.validate().map_err(Error::Object)?;
@@ -144,7 +145,9 @@ impl Service {
         let chunks = self.until_revoked(link_id, chunks).map(|chunk| {
             let chunk = chunk?;
             detector.read(&chunk);
-            bucket_meter.take(arriving.take(link_meter.take(chunk)?)?)
+            let chunk = link_meter.take(chunk)?;
+            let chunk = arriving.take(chunk)?;
+            bucket_meter.take(chunk)
         });
 
         // Receive the bytes.
@@ -206,7 +209,8 @@ impl Service {
             ));
         };
 
-        // Each upload is checked again, so the folder may have holes.
+        // Check only the folder's own key, and not all keys under it. A policy may deny parts of
+        // the folder, because each upload is checked again.
         let folder = Resource::Object(self.buckets.owner, bucket, prefix);
         self.authorize_private(principal, Action::CreateObject, folder)?;
         self.authorize_unless_denied(principal, Action::Share, folder)?;
@@ -264,7 +268,8 @@ impl Service {
         Ok(bucket)
     }
 
-    /// Chooses a free key for an upload.
+    /// Chooses a free key for an upload: the object's own key, or else its key in the client's
+    /// `visit`, or else its key in a new random visit.
     ///
     /// A link that does not allow reading never gets the object's own key, so that its holder
     /// cannot learn which names the files of other people have.
