@@ -48,7 +48,7 @@ use crate::admin::consequences::{Consent, Consequence, changes_of_bucket};
 use crate::auth::{Authorizer, Denial, Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::{Blobs, WriteOptions};
-use crate::webhooks::check_use;
+use crate::webhooks::check_may_use_webhooks;
 use crate::{Error, Service};
 
 /// How many times a change of the settings is tried if concurrent writes keep changing them first.
@@ -139,8 +139,8 @@ impl Bucket {
 }
 
 impl Service {
-    /// Removes an empty bucket, which ends its links and its access log. With `is_dry_run`, writes
-    /// nothing, and fails only if it would fail for an empty bucket too.
+    /// Removes an empty bucket, which ends its links and its access log. A dry run writes nothing,
+    /// and makes all checks except that the bucket is empty.
     pub async fn remove_bucket(
         &self,
         consent: &Consent,
@@ -149,8 +149,9 @@ impl Service {
     ) -> Result<(), Error> {
         self.barriers.pass().await?;
         let bucket = self.buckets.bucket(name)?.ok_or(Error::UnknownBucket)?;
+        let must_be_empty = !is_dry_run;
         self.buckets
-            .check_remove(&consent.author, &bucket, !is_dry_run)?;
+            .check_remove(&consent.author, &bucket, must_be_empty)?;
         self.accept(consent, self.consequences_of_removing(name).await?)?;
         if is_dry_run {
             return Ok(());
@@ -172,7 +173,7 @@ impl Service {
         // No bucket has the empty name, and `arn:aws:s3:::*` matches it.
         self.authorize_unless_denied(principal, Action::ListAllMyBuckets, Resource::Bucket(""))?;
         let patterns = self.bucket_patterns(principal)?;
-        let is_used = |bucket: &Bucket| {
+        let may_see = |bucket: &Bucket| {
             let part = Resource::PartOf(&bucket.name);
             self.authorize_private(principal, Action::HeadBucket, part)
                 .is_ok()
@@ -180,10 +181,10 @@ impl Service {
         let read = || {
             let mut by_name = BTreeMap::new();
             for pattern in &patterns {
-                for bucket in self
+                let matching = self
                     .buckets
-                    .list_matching(pattern, prefix, after, limit, &is_used)?
-                {
+                    .list_matching(pattern, prefix, after, limit, &may_see)?;
+                for bucket in matching {
                     by_name.insert(bucket.name.clone(), bucket);
                 }
             }
@@ -544,8 +545,8 @@ impl Buckets {
         Ok(consent.accepted())
     }
 
-    /// Fails if [`Self::configure`] would refuse the change of a bucket that is like `bucket`.
-    /// Writes nothing.
+    /// Fails if [`Self::configure`] would refuse to apply `change` to `bucket`, which need not be
+    /// stored yet. Writes nothing.
     pub fn check_configure_of(
         &self,
         consent: &Consent,
@@ -571,8 +572,8 @@ impl Buckets {
         }))
     }
 
-    /// Has `consent` accept a change of the bucket `name` from `before` to `after`. Returns the
-    /// authors of its grants afterwards, given those before.
+    /// Checks a change of the bucket `name` from `before` to `after`, and fails unless `consent`
+    /// accepts its consequences. Returns the updated `authors`, to store with the new settings.
     fn accept_change(
         &self,
         consent: &Consent,
@@ -625,7 +626,7 @@ impl Buckets {
         let mut owner = self.owner_settings()?;
         self.forget_removed(&mut owner)?;
         access_logs::check_settings(&owner, name, &config)?;
-        check_use(
+        check_may_use_webhooks(
             &self.blobs.authorizer,
             &consent.author,
             &owner,
@@ -660,7 +661,8 @@ impl Buckets {
         let decide = |record: &Record| {
             let bucket = Bucket::from_record(&self.store, self.owner, name, record)?
                 .ok_or(Error::UnknownBucket)?;
-            self.check_remove(author, &bucket, true)?;
+            let must_be_empty = true;
+            self.check_remove(author, &bucket, must_be_empty)?;
             Ok(SettingsEdit::Delete)
         };
         self.edit_settings(name, decide).await?;
@@ -781,11 +783,12 @@ fn check_may_create(authorizer: &Authorizer, author: &Principal, name: &str) -> 
     let bucket = Resource::Bucket(name);
     authorizer.check_own(author, Action::CreateBucket, bucket)?;
     // A permission that names a host may be meant only for purging that host's cache.
-    if is_host_name(name)
-        && !authorizer.permits(author, Action::CreateBlob, Resource::Node)?
-        && !authorizer.permits(author, Action::PutBucketAcl, bucket)?
-    {
-        return Err(Denial::HostNameBucket.into());
+    if is_host_name(name) {
+        let has_wider_right = authorizer.permits(author, Action::CreateBlob, Resource::Node)?
+            || authorizer.permits(author, Action::PutBucketAcl, bucket)?;
+        if !has_wider_right {
+            return Err(Denial::HostNameBucket.into());
+        }
     }
     Ok(())
 }

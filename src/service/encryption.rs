@@ -65,7 +65,7 @@ impl Encryption {
         self.0.known.is_some()
     }
 
-    /// Fails at an open node, which would otherwise promise what it cannot do.
+    /// Fails if this node is open, and so cannot encrypt.
     pub fn check_available(&self) -> Result<(), Error> {
         if self.is_available() {
             return Ok(());
@@ -90,6 +90,8 @@ impl Encryption {
         let known = sources.known.clone().unwrap_or_default();
         let keyring = Keyring::new(sources.owner, current, &known, &self.earlier_keys()?);
         let keyring = Arc::new(keyring);
+        // The current key arrives with the ledger, which the revision of this record does not show.
+        // So a keyring without it is not cached.
         if keyring.current().is_ok() {
             *sources.cached.write() = Some((revision, Arc::clone(&keyring)));
         }
@@ -97,7 +99,7 @@ impl Encryption {
     }
 
     /// Remembers for `doctor` if `error` is about a key that this node lacks.
-    fn note(&self, error: &KeyError) {
+    fn note_missing_key(&self, error: &KeyError) {
         if let KeyError::Missing(id) = error {
             *self.0.missed.write() = Some(*id);
         }

@@ -61,7 +61,8 @@ pub enum Error {
     UnknownUpload,
     /// Something else does not exist. Has the code of the error, and a sentence.
     NotFound(&'static str, String),
-    /// An identity provider's user is refused. It has a code and an explanation.
+    /// The request is refused for a reason that is no [`Denial`], such as a failed sign-in. Has the
+    /// code of the error, and a sentence.
     Forbidden(&'static str, String),
     /// The blob was deleted by that version.
     Deleted(VersionId),

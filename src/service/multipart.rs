@@ -115,8 +115,8 @@ impl MultipartUploads {
         }
     }
 
-    /// Returns whether `client`, which may upload, may continue this upload: it has begun it, or it
-    /// may abort those of others. All clients without a key count as one.
+    /// Returns whether `client` has begun this upload, or has the right to abort the uploads of
+    /// others. All clients without a key count as one. The caller checks the right to upload.
     fn may_continue(&self, client: &Principal, upload: &Upload) -> Result<bool, Error> {
         let initiator = upload.charged_to.map(|charged| charged.key);
         if initiator == client.identity.number() {

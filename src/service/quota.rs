@@ -252,9 +252,12 @@ impl Quotas {
         version: &Payload,
         tags: &Tags,
     ) -> Result<Option<Reservation>, Error> {
-        let Some(object) = version.object().filter(|it| tags.size() > it.tags.size()) else {
+        let Some(object) = version.object() else {
             return Ok(None);
         };
+        if tags.size() <= object.tags.size() {
+            return Ok(None);
+        }
         let bytes = version_cost(version).saturating_add(tags.size() - object.tags.size());
         let demand = Demand::new(&object.bucket, Destination::Record(blob), bytes);
         self.reserve(demand).await

@@ -87,8 +87,8 @@ impl TrashCursor {
         Ok(URL_SAFE_NO_PAD.encode(json))
     }
 
-    /// Returns whether an entry was removed late enough.
-    fn reaches(&self, entry: &TrashEntry) -> bool {
+    /// Returns whether `entry` was removed at or after `since`. Without that, every entry was.
+    fn is_in_period(&self, entry: &TrashEntry) -> bool {
         self.since.is_none_or(|since| entry.time() >= since)
     }
 }
@@ -99,7 +99,7 @@ impl Service {
         Ok(self.owner_settings()?.trash.unwrap_or_default())
     }
 
-    /// Sets that period for the files that are removed from now on.
+    /// Sets how long the files that are removed from now on stay in the trash.
     pub async fn set_trash_period(
         &self,
         consent: &Consent,
@@ -133,7 +133,7 @@ impl Service {
         let mut listed = Vec::new();
         while let Some(entry) = entries.next().await? {
             let name = entry.name();
-            if cursor.reaches(&entry)
+            if cursor.is_in_period(&entry)
                 && let Some(file) = self.describe_entry(&entry)?
             {
                 page.files.push(file);
@@ -159,8 +159,12 @@ impl Service {
         let id = TrashId::of(&entry.version);
         let blob = self.guid_for(entry, payload);
         let record = self.store.blob(blob)?.unwrap_or_default();
-        // This node may not have heard of the removal yet.
-        let successor = record.winner().filter(|_| !id.is_in(&record));
+        let successor = if id.is_in(&record) {
+            // This node has not heard of the removal yet, so it knows no successor.
+            None
+        } else {
+            record.winner()
+        };
         let current = successor.and_then(|version| version.content.payload());
         // The plain original of a file that is now encrypted stays in the list.
         if let Some(current) = current
@@ -191,11 +195,8 @@ impl Service {
         id: TrashId,
     ) -> Result<(Payload, LocalBoxStream<'static, io::Result<Bytes>>), Error> {
         let entry = self.find_entry(principal, path, id).await?;
-        if !self
-            .readable_blocks([&entry].into_iter())
-            .await?
-            .has_all_of(&entry)
-        {
+        let readable = self.readable_blocks([&entry].into_iter()).await?;
+        if !readable.has_all_of(&entry) {
             return Err(incomplete());
         }
         let payload = self.decrypt_entry(&entry)?;
@@ -253,6 +254,8 @@ impl Service {
                        `gossip-cdn doctor`.";
             return Err(Error::Busy(5, why.to_owned()));
         };
+        // The list of emptyings is bounded. Its oldest may make room only if every node has applied
+        // it, so first have the nodes apply the present list.
         let apply = || self.ask_nodes(Audience::All, TrashRequest::ApplyEmptyings);
         let have_all_applied = apply().await?.missing.is_empty();
 
@@ -279,7 +282,8 @@ impl Service {
         Ok(EmptiedResponse { missing })
     }
 
-    /// Returns the GUID under which `payload`, which comes from `entry`, is a current file.
+    /// Returns the GUID to which `payload` would be restored: that of its bucket and key, or that
+    /// of `entry` for a blob outside buckets.
     fn guid_for(&self, entry: &TrashEntry, payload: &Payload) -> BlobId {
         match payload.object() {
             Some(object) => self.buckets.id(&object.bucket, &object.key),

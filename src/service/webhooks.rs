@@ -204,7 +204,7 @@ pub fn check_rules(settings: &OwnerSettings, rules: &[EventRule]) -> Result<(), 
 /// Checks that `author` may give `bucket` the event rules in `after`. A receiver that refuses one
 /// bucket's events holds up those of all others, so a bucket's own admin can only use a webhook
 /// that names the bucket, or that it uses already.
-pub(crate) fn check_use(
+pub(crate) fn check_may_use_webhooks(
     authorizer: &Authorizer,
     author: &Principal,
     owner: &OwnerSettings,
@@ -212,14 +212,14 @@ pub(crate) fn check_use(
     after: &BucketConfig,
 ) -> Result<(), Error> {
     for name in after.events.iter().map(EventRule::webhook_name) {
-        let is_used = bucket
-            .config
-            .events
-            .iter()
-            .any(|it| it.webhook_name() == name);
+        let old_rules = &bucket.config.events;
+        let is_used = old_rules.iter().any(|rule| rule.webhook_name() == name);
         let webhook = owner.webhooks.get(name);
         let is_named = webhook.is_some_and(|webhook| webhook.buckets.contains(&bucket.name));
-        if !is_used && !is_named && !authorizer.permits(author, Action::Admin, Resource::Node)? {
+        if is_used || is_named {
+            continue;
+        }
+        if !authorizer.permits(author, Action::Admin, Resource::Node)? {
             let why = format!(
                 "The webhook {name} is not for this bucket. An admin of the network can allow it \
                  with `gossip-cdn bucket webhook set {name} URL --bucket {}`.",
@@ -277,7 +277,8 @@ fn is_http_url(url: &str) -> bool {
     matches!(uri.scheme_str(), Some("http" | "https")) && uri.authority().is_some()
 }
 
-/// Returns `url` without its user and password, and those as the URL has them.
+/// Splits `url` into the URL without `USER:PASSWORD@`, and that `USER:PASSWORD`, which stays
+/// percent-encoded.
 fn split_user(url: &str) -> (String, Option<&str>) {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
@@ -297,6 +298,7 @@ fn shortened(text: &str) -> String {
 fn is_token(text: &str) -> bool {
     match text.split_once(' ') {
         Some(("", _) | (_, "")) => false,
+        // Replace the one space that is allowed, because `is_short_ascii` accepts none.
         Some(_) => is_short_ascii(&text.replacen(' ', "-", 1)),
         None => is_short_ascii(text),
     }

@@ -19,6 +19,7 @@ impl Service {
     ) -> Result<Listener<EventData, impl Fn(&EventData) -> Option<Event>>, Error> {
         // A key without the read right on any bucket would never get an event.
         let permissions = self.approximate_permissions(&principal)?;
+        // A permission has the form `RIGHT,RIGHT:PATH`.
         let reads = |permission: &String| {
             let mut rights = permission.split(':').next().unwrap_or_default().split(',');
             rights.any(|right| ["read", "list", "admin"].contains(&right))
@@ -49,17 +50,18 @@ impl Service {
             return false;
         };
         let owner = self.buckets.owner;
-        match record.as_ref().and_then(|record| record.place()) {
-            Some((bucket, key)) if !key.is_empty() && !self.is_foreign_object(blob) => {
-                may(Action::ListBucket, Resource::Listing(owner, bucket, key))
-                    && may(Action::GetObject, Resource::Object(owner, bucket, key))
-            }
-            // The record of the empty key has the settings of its bucket.
-            Some((bucket, _)) if !self.is_foreign_object(blob) => {
-                may(Action::ReadNode, Resource::Node)
-                    || may(Action::Admin, Resource::Bucket(bucket))
-            }
-            Some(_) | None => may(Action::ReadNode, Resource::Node),
+        let Some((bucket, key)) = record.as_ref().and_then(|record| record.place()) else {
+            return may(Action::ReadNode, Resource::Node);
+        };
+        if self.is_foreign_object(blob) {
+            return may(Action::ReadNode, Resource::Node);
         }
+        if key.is_empty() {
+            // The record of the empty key has the settings of its bucket.
+            return may(Action::ReadNode, Resource::Node)
+                || may(Action::Admin, Resource::Bucket(bucket));
+        }
+        may(Action::ListBucket, Resource::Listing(owner, bucket, key))
+            && may(Action::GetObject, Resource::Object(owner, bucket, key))
     }
 }

@@ -52,8 +52,9 @@ impl Service {
         .await
     }
 
-    /// Changes the system record `blob` by compare-and-swap. `change` returns the new content, if
-    /// there is any, and the result.
+    /// Changes the system record `blob` by compare-and-swap. `change` gets the current record, and
+    /// returns the content to write (`None` to write nothing) and a result for the caller. It runs
+    /// again if a concurrent write came first.
     pub(crate) async fn change_system_record<T>(
         &self,
         blob: BlobId,

@@ -79,11 +79,8 @@ fn read_page(
     let mut page = CatalogPage::default();
     for (key, record) in snapshot.records(after, RECORDS_AT_ONCE)? {
         page.last_key = Some(key);
-        if key
-            .blob
-            .owner()
-            .is_some_and(|other| other != keyring.owner())
-        {
+        let owner = key.blob.owner();
+        if owner.is_some_and(|owner| owner != keyring.owner()) {
             continue;
         }
         let Some(record) = record else {

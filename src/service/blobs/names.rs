@@ -117,10 +117,10 @@ impl Blobs {
         let deletion = self.watch_delete(author, &write);
         let result = self.write_named(author, write, generation).await;
         deletion.finish(&result);
-        let mut written = match (result, blob) {
-            (Err(error), Some(blob)) => return Err(encryption.decrypt_error(blob, error)),
-            (result, _) => result?,
-        };
+        let mut written = result.map_err(|error| match blob {
+            Some(blob) => encryption.decrypt_error(blob, error),
+            None => error,
+        })?;
         if let Some(payload) = &mut written.payload
             && payload.is_encrypted()
         {

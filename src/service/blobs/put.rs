@@ -489,7 +489,8 @@ impl Blobs {
                 .check_for_creator(author, create, resource)?;
             return Ok(false);
         }
-        // Whoever may replace may also create, unless that is denied by its own name.
+        // The right to replace includes the right to create, unless a policy denies the latter. So
+        // every upload needs `create`.
         self.authorizer.check(author, create, resource)?;
         self.authorizer.permits(author, replace, resource)
     }

@@ -1,5 +1,5 @@
-//! Makes what the owner's settings give to a bucket end with it, so that a later bucket of the same
-//! name inherits nothing.
+//! Ends a bucket's access log and its permission to use webhooks when the bucket is removed, so
+//! that a later bucket of the same name inherits neither. Both are in the owner's settings.
 
 use gossip_cdn_protocol::model::bucket::Incarnation;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;

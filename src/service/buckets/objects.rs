@@ -98,8 +98,10 @@ impl Buckets {
             let same_bucket = Precondition::Incarnation(incarnation);
             reserved.write.condition.0.push(same_bucket);
         }
+        // A plain upload must fail if its bucket has turned encryption on, even if this node has
+        // not heard of that yet. The files of a site's releases stay plain in any bucket.
         if self.blobs.encryption.is_available()
-            && plain_upload(&reserved.write).is_some_and(|object| !object.is_of_release())
+            && unencrypted_object(&reserved.write).is_some_and(|object| !object.is_of_release())
         {
             reserved.write.condition.0.push(Precondition::BucketIsPlain);
         }
@@ -295,9 +297,9 @@ impl Buckets {
         ))
     }
 
-    /// Refuses an upload that is not encrypted, although by now it should be.
+    /// Refuses a plain upload if encryption was turned on after it began.
     fn check_encryption(&self, write: &Write) -> Result<(), Error> {
-        if let Some(object) = plain_upload(write)
+        if let Some(object) = unencrypted_object(write)
             && self.blobs.encryption.is_required(object)?
         {
             if object.upload.is_some() {
@@ -359,7 +361,7 @@ impl Buckets {
 }
 
 /// Returns the object that `write` stores without encryption, if any.
-fn plain_upload(write: &Write) -> Option<&Object> {
+fn unencrypted_object(write: &Write) -> Option<&Object> {
     if let Change::Put(payload) = &write.change
         && !payload.is_encrypted()
     {

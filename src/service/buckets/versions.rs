@@ -259,7 +259,8 @@ impl Service {
         self.buckets.submit(author, edit, options).await
     }
 
-    /// Charges an edit to the quota of its author, and reserves the space for its tags.
+    /// Charges an edit to the quota of its author. Destroying a version is free. If the edit sets
+    /// tags, also reserves their space in the bucket, and returns that reservation.
     async fn charge_edit(
         &self,
         author: &Principal,
@@ -268,14 +269,15 @@ impl Service {
         action: &EditKind,
     ) -> Result<Option<Reservation>, Error> {
         let quotas = &self.blobs.quotas;
+        if matches!(action, EditKind::Destroy(_)) {
+            return Ok(None);
+        }
         let EditKind::Annotate {
             version,
             annotation: Annotation::Tags(tags),
         } = action
         else {
-            if !matches!(action, EditKind::Destroy(_)) {
-                quotas.charge(author, RECORD_OVERHEAD).await?;
-            }
+            quotas.charge(author, RECORD_OVERHEAD).await?;
             return Ok(None);
         };
 

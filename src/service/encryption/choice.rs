@@ -58,7 +58,7 @@ impl Encryption {
     }
 
     /// Plans a part of `upload`. `source` is the file from which it is copied, if any. Fails if the
-    /// upload is plain, although by now it should not be.
+    /// upload began without encryption, and that has been turned on since.
     pub fn plan_part<'a>(
         &self,
         upload: &'a Upload,
@@ -78,7 +78,7 @@ impl Encryption {
         is_public: bool,
         is_requested: bool,
     ) -> Result<StoragePlan<'static>, Error> {
-        let is_encrypted = is_requested || (!is_public && self.is_default()?);
+        let is_encrypted = is_requested || (!is_public && self.is_on_by_default()?);
         if is_encrypted && blob.is_some_and(|blob| blob.owner().is_none()) {
             let why = "This file must be encrypted, but its GUID names no owner, and so has no \
                        key. Upload with POST /blobs, or into a bucket.";
@@ -91,7 +91,7 @@ impl Encryption {
     pub fn is_on(&self, config: &BucketConfig) -> Result<bool, Error> {
         match config.encryption {
             Some(is_on) => Ok(is_on && self.is_available()),
-            None => self.is_default(),
+            None => self.is_on_by_default(),
         }
     }
 
@@ -103,6 +103,7 @@ impl Encryption {
         let bucket = Bucket::read(&self.0.store, self.0.owner, &object.bucket)?;
         let config = bucket.map(|bucket| bucket.config).unwrap_or_default();
         if object.is_of_release() {
+            // The heads have the site's passwords. Its other files are served to everybody.
             let heads = [Series::Releases, Series::Previews].map(Series::head);
             if heads.contains(&object.key) {
                 return Ok(true);
@@ -115,7 +116,7 @@ impl Encryption {
     }
 
     /// Returns whether the owner's settings turn encryption on.
-    fn is_default(&self) -> Result<bool, Error> {
+    fn is_on_by_default(&self) -> Result<bool, Error> {
         if !self.is_available() {
             return Ok(false);
         }
@@ -123,17 +124,25 @@ impl Encryption {
         Ok(record.is_some_and(|record| OwnerSettings::of(&record).encrypts))
     }
 
+    /// Builds a plan. Fails if the file is to be encrypted, and this node has no current key.
     fn plan<'a>(
         &self,
         object: Option<&'a Object>,
         is_encrypted: bool,
     ) -> Result<StoragePlan<'a>, Error> {
-        let mut keyring = None;
-        if is_encrypted {
-            self.check_available()?;
-            keyring.insert(self.keyring()?).current()?;
+        if !is_encrypted {
+            return Ok(StoragePlan {
+                object,
+                keyring: None,
+            });
         }
-        Ok(StoragePlan { object, keyring })
+        self.check_available()?;
+        let keyring = self.keyring()?;
+        keyring.current()?;
+        Ok(StoragePlan {
+            object,
+            keyring: Some(keyring),
+        })
     }
 }
 

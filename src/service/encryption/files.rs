@@ -20,12 +20,12 @@ use super::Encryption;
 use crate::Error;
 
 impl Encryption {
-    /// Gives the payload of `change`, if it has one, the form in which the record `blob` stores it.
+    /// If `change` puts an encrypted file into the record `blob`, encrypts its digests and headers.
     pub(crate) fn encrypt_change(&self, blob: BlobId, change: &mut Change) -> Result<(), Error> {
         if let Change::Put(payload) = change
             && payload.encryption == PayloadEncryption::Decrypted
         {
-            // No node can check the limits of what it cannot read.
+            // Validate first, because other nodes cannot check the fields once they are encrypted.
             payload.validate_kind().map_err(Error::Object)?;
             *payload = self.keyring()?.encrypt_payload(blob, payload.clone())?;
         }
@@ -48,14 +48,14 @@ impl Encryption {
         Ok(())
     }
 
-    /// Returns a payload of the record `blob` as its uploader has described it. Fails unless this
-    /// node can read the file.
+    /// Returns a payload of the record `blob` with its digests and headers in plain form. Fails if
+    /// this node lacks the key.
     pub(crate) fn decrypt(&self, blob: BlobId, payload: &Payload) -> Result<Payload, Error> {
         if payload.encrypted_fields().is_none() {
             return Ok(payload.clone());
         }
         let result = self.keyring()?.decrypt_payload(blob, payload);
-        Ok(result.inspect_err(|error| self.note(error))?)
+        Ok(result.inspect_err(|error| self.note_missing_key(error))?)
     }
 
     /// Returns a payload of the record `blob` in plain form, or as it is stored if this node cannot
@@ -82,6 +82,7 @@ impl Encryption {
         versions.into()
     }
 
+    /// Decrypts a payload, and gives its list the hashes and sizes of the plain blocks.
     fn with_plain_hashes(&self, blob: BlobId, stored: &Payload) -> Result<Payload, Error> {
         let keyring = self.keyring()?;
         let mut payload = keyring.decrypt_payload(blob, stored)?;
@@ -93,29 +94,32 @@ impl Encryption {
         Ok(payload)
     }
 
-    /// Gives the encrypted ones among these `objects` of a bucket their real digests.
+    /// Gives the encrypted ones among these `objects` of a bucket their real digests. An object
+    /// that cannot be decrypted stays as it is.
     pub(crate) fn decrypt_listed<'a>(
         &self,
         guid_of: impl Fn(&str) -> BlobId,
         objects: impl Iterator<Item = &'a mut ListedObject>,
     ) -> Result<(), Error> {
         for object in objects {
-            if let Some(encrypted) = &object.encrypted
-                && let Ok(summary) = self
-                    .keyring()?
-                    .decrypt(guid_of(&object.key), encrypted)
-                    .inspect_err(|error| self.note(error))
-            {
-                object.hash = summary.hash;
-                object.has_blake3 = summary.has_blake3;
-                object.tag = summary.etag;
+            let Some(encrypted) = &object.encrypted else {
+                continue;
+            };
+            let decrypted = self.keyring()?.decrypt(guid_of(&object.key), encrypted);
+            match decrypted {
+                Ok(summary) => {
+                    object.hash = summary.hash;
+                    object.has_blake3 = summary.has_blake3;
+                    object.tag = summary.etag;
+                }
+                Err(error) => self.note_missing_key(&error),
             }
         }
         Ok(())
     }
 
-    /// Returns `event` with its writer, and the real entity tag and the headers of its object, as
-    /// far as this node has the keys. An event must not hold up its queue for good.
+    /// Returns `event` with its writer, entity tag and headers decrypted. A field whose key is
+    /// missing stays as it is, because an error would hold up the event's queue for good.
     pub(crate) fn decrypt_event(&self, event: &BucketEvent) -> BucketEvent {
         let mut event = event.clone();
         let blob = BlobId::of_key(self.0.owner, &event.bucket, &event.key);

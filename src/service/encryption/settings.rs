@@ -55,6 +55,7 @@ impl Encryption {
         let mut forms = Vec::new();
         if self.is_available() {
             let keyring = self.keyring()?;
+            // The first form must be that of the current key, so fail if there is none.
             keyring.current()?;
             forms.extend(keyring.keys().map(keyed));
         }
@@ -66,6 +67,7 @@ impl Encryption {
         BlobId::of_key(self.0.owner, name, "")
     }
 
+    /// Encrypts `value` for the record `blob`. At an open node it stays plain.
     fn conceal<T: SecretField + Clone>(
         &self,
         blob: BlobId,

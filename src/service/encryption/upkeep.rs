@@ -55,7 +55,8 @@ impl Service {
     /// Returns whether the current secret opens all keys that this node has.
     fn are_keys_stored(&self) -> Result<bool, Error> {
         let keyring = self.encryption.keyring()?;
-        Ok(self.encryption.earlier_keys()?.updated(&keyring) == Ok(None))
+        let needed_update = self.encryption.earlier_keys()?.updated(&keyring);
+        Ok(needed_update == Ok(None))
     }
 
     async fn update_encrypted_records(&self) -> Result<(), Error> {
@@ -88,6 +89,7 @@ impl Service {
             }
             Ok(())
         };
+        // Try the change on a copy, because there is usually nothing to write.
         let before = self.owner_settings()?;
         let mut after = before.clone();
         encrypt(&mut after)?;
@@ -108,6 +110,7 @@ impl Service {
                 }
                 Ok(())
             };
+            // Try the change on a copy, because there is usually nothing to write.
             let mut after = bucket.config.clone();
             encrypt(&mut after)?;
             if after != bucket.config {

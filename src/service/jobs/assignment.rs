@@ -108,8 +108,8 @@ impl Service {
         Ok(is_in_charge)
     }
 
-    /// Returns the live nodes that get `job` before this one if they are able, in the order of
-    /// their ranks.
+    /// Returns the other live nodes that would get `job` before this one, the highest rank first.
+    /// If this node is able, these are the nodes of a higher rank; otherwise all of them.
     async fn rivals(&self, job: &str) -> Result<Vec<Target>, Error> {
         let rank_of = |node: &Target| node.id.map(|id| rank(job, id));
         let mut rivals = self.own_nodes(None).await?;

@@ -10,8 +10,6 @@
 //!    plain and the log must order the write. Their blocks are then stored under new parts, as for
 //!    a copy.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use gossip_cdn_protocol::io::{Counting, Written};
@@ -142,7 +140,8 @@ impl MultipartUploads {
     ) -> Result<Completed, Error> {
         let extent = join_parts(&completion.parts)?;
         self.blobs.check_size(extent.size)?;
-        if is_encrypted_in_part(extent.segments()) {
+        // `begin_completion` has encrypted all parts or none, so a mix means that one came later.
+        if is_partly_encrypted(extent.segments()) {
             let why = "A part was added during this request. Complete the upload again.";
             return Err(Error::Busy(1, why.to_owned()));
         }
@@ -351,9 +350,14 @@ impl Service {
     ) -> LocalBoxFuture<'a, Result<Progress, Error>> {
         Box::pin(async move {
             let completion = match self.multipart.lock_for_completion(request).await? {
-                Progress::Open(open) if is_encrypted_in_part(segments_of(&open.parts)) => open,
-                progress @ (Progress::Open(_) | Progress::Completed(_)) => return Ok(progress),
+                Progress::Open(completion) => completion,
+                completed @ Progress::Completed(_) => return Ok(completed),
             };
+            if !is_partly_encrypted(segments_of(&completion.parts)) {
+                return Ok(Progress::Open(completion));
+            }
+
+            // Replacing a part needs the upload's lock, so release it, and begin again afterwards.
             let Completion {
                 upload,
                 parts,
@@ -381,7 +385,8 @@ impl Service {
         let opened = self.open_part(upload, part).await?;
         let chunks = opened.stream(0..size).map_err(Error::Disk).boxed_local();
         let (target, _) = self.multipart.target_of(upload, part.number);
-        let plan = self.encryption.plan_object(&upload.object, true)?;
+        let must_encrypt = true;
+        let plan = self.encryption.plan_object(&upload.object, must_encrypt)?;
         let shape = Shape::Part(Some(size));
         let kept = self
             .blobs
@@ -401,10 +406,19 @@ impl Service {
     }
 }
 
-/// Returns whether only some of these `segments` are encrypted.
-fn is_encrypted_in_part(segments: impl Iterator<Item = Segment>) -> bool {
-    let with_bytes = segments.filter(|segment| segment.plain.size > 0);
-    BTreeSet::from_iter(with_bytes.map(|segment| segment.encryption.is_some())).len() > 1
+/// Returns whether some of these `segments` are encrypted, and others are plain. Empty ones do not
+/// count.
+fn is_partly_encrypted(segments: impl Iterator<Item = Segment>) -> bool {
+    let mut has_encrypted = false;
+    let mut has_plain = false;
+    for segment in segments.filter(|segment| segment.plain.size > 0) {
+        if segment.encryption.is_some() {
+            has_encrypted = true;
+        } else {
+            has_plain = true;
+        }
+    }
+    has_encrypted && has_plain
 }
 
 fn segments_of<'a>(

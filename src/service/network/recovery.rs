@@ -76,7 +76,8 @@ impl Service {
         }))
     }
 
-    /// Ends the report of the deleted objects that a recovery has brought back. They stay.
+    /// Empties the list of the deleted objects that a recovery has brought back. The objects
+    /// themselves stay.
     pub async fn keep_returned(&self) -> Result<(), Error> {
         Ok(self.store.forget_returned().await?)
     }

@@ -58,7 +58,8 @@ impl Links {
     /// Stores the result of a round, and logs each link that has become stalled.
     fn update(&self, round: Round) {
         let previous = std::mem::replace(&mut *self.0.lock(), round);
-        if self.cannot_connect() && previous.rounds_without_connection < FAILED_ROUNDS {
+        let could_connect = previous.rounds_without_connection < FAILED_ROUNDS;
+        if could_connect && self.cannot_connect() {
             tracing::warn!(
                 "cannot open new connections to the other members, although the open ones work; \
                  check the firewall, DNS and the limit on open files"

@@ -33,13 +33,18 @@ fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
     if site.files != FileSource::Bucket {
         return prefixes;
     }
-    let mut may_return_to_files = false;
+    // A guard whose rule sends its requests to an origin server covers no files, unless a later
+    // rule sends some of them back to the bucket. So the rules are read from the last to the first.
+    let mut later_rule_serves_files = false;
     for rule in site.rules.iter().rev() {
-        let has_server = (rule.origin.as_ref()).is_some_and(|it| site.origins.contains_key(it));
-        if restricts_access(rule) && (!has_server || may_return_to_files) {
+        let origin = rule.origin.as_ref();
+        let has_server = origin.is_some_and(|name| site.origins.contains_key(name));
+        if restricts_access(rule) && (!has_server || later_rule_serves_files) {
             prefixes.push(Glob::new(&rule.path).key_prefix().to_owned());
         }
-        may_return_to_files |= rule.origin.is_some() && !has_server;
+        if origin.is_some() && !has_server {
+            later_rule_serves_files = true;
+        }
     }
     prefixes
 }
@@ -61,19 +66,22 @@ impl Encryption {
         before: &BucketConfig,
         after: &BucketConfig,
     ) -> Result<(), Error> {
-        // Concurrent changes may have led to such settings, and must not block all further ones.
-        let mut known = Vec::new();
-        if before.site == after.site {
-            known = self.guarded_and_public(name, before);
-        }
+        // Concurrent changes may already have put a guard over a public prefix. That is tolerated
+        // while the site stays the same, or it would block all further changes of the bucket.
+        let tolerated = if before.site == after.site {
+            self.guarded_and_public(name, before)
+        } else {
+            Vec::new()
+        };
         for prefix in self.guarded_and_public(name, after) {
-            if !known.contains(&prefix) {
+            if !tolerated.contains(&prefix) {
                 return Err(public_under_guard(name, &prefix));
             }
         }
         Ok(())
     }
 
+    /// Returns the public prefixes of the bucket `name` that a guard of its site may cover.
     fn guarded_and_public(&self, name: &str, config: &BucketConfig) -> Vec<String> {
         // A site whose key is lost is not served.
         let Some(Ok(site)) = config.site.as_ref().map(|it| self.open_site(name, it)) else {

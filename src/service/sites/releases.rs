@@ -351,7 +351,8 @@ impl Service {
             )));
         }
         found.release();
-        // The parsed form spares a second read, but the site needs these bytes after a restart.
+        // The parsed form is kept in memory, so there is no second read that would put these blocks
+        // into the cache. But the site needs them again after a restart.
         for block in found.payload.blocks() {
             self.reader.cache_at_first_read(block);
         }

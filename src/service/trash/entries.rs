@@ -83,6 +83,7 @@ impl<'a> MergedEntries<'a> {
         };
         let answers = self.service.ask_nodes(Audience::Own, request).await?;
         self.missing.extend(answers.missing);
+        // The minimum is `None` as soon as one node with entries has pushed nothing out.
         let witnesses = answers
             .received
             .iter()
@@ -120,7 +121,10 @@ fn merge(pages: Vec<TrashAnswer>) -> (VecDeque<TrashEntry>, Option<EntryName>) {
 
     let mut entries = VecDeque::new();
     for (mut entry, count) in by_name.into_values() {
-        entry.was_public &= 2 * count > nodes;
+        let is_at_majority = 2 * count > nodes;
+        if !is_at_majority {
+            entry.was_public = false;
+        }
         entries.push_back(entry);
     }
     (entries, next)

@@ -35,7 +35,7 @@ impl Service {
             return Ok(false);
         }
         if let Some(current) = current
-            && !is_public(current, &self.config_around(current)?)
+            && !is_public(current, &self.bucket_config_of(current)?)
         {
             return Ok(false);
         }
@@ -58,6 +58,7 @@ impl Service {
             store.encrypted_files_of_size(owner, payload.size, written, MAX_CANDIDATES)?;
         let removed =
             store.private_entries_of_size(owner, payload.size, written, MAX_CANDIDATES)?;
+        // A list that was cut off may have left out a private copy.
         if [sharers.len(), encrypted.len(), removed.len()].contains(&MAX_CANDIDATES) {
             return Ok(true);
         }
@@ -94,14 +95,18 @@ impl Service {
         if !is_own || !is_later || blob.is_hidden() || payload.size != original.size {
             return Ok(false);
         }
-        // Without a key, or if the two were cut into blocks differently, it cannot be ruled out.
-        let starts = self.first_bytes(blob, payload);
-        let starts = starts.zip(self.first_bytes(entry.blob, original));
-        Ok(starts.is_none_or(|(one, other)| one.size != other.size || one.hash == other.hash))
+        let one = self.first_plain_block(blob, payload);
+        let other = self.first_plain_block(entry.blob, original);
+        match (one, other) {
+            (Some(one), Some(other)) if one.size == other.size => Ok(one.hash == other.hash),
+            // Without a key, or if the two were cut into blocks differently, they cannot be
+            // compared. So a copy cannot be ruled out.
+            _ => Ok(true),
+        }
     }
 
     /// Returns the hash and the size of the plain bytes in the first block of a payload.
-    fn first_bytes(&self, blob: BlobId, payload: &Payload) -> Option<Block> {
+    fn first_plain_block(&self, blob: BlobId, payload: &Payload) -> Option<Block> {
         let segment = payload.extent().segments().next()?;
         let keyring = self.encryption.keyring().ok()?;
         keyring.plain_block(blob, &segment).ok()
@@ -112,7 +117,7 @@ impl Service {
         let Some(payload) = version.content.payload() else {
             return Ok(false);
         };
-        let config = self.config_around(payload)?;
+        let config = self.bucket_config_of(payload)?;
         let settings = self.owner_settings()?;
         // A site shows its releases to everybody, although their bucket is private.
         let is_of_client = payload
@@ -122,7 +127,7 @@ impl Service {
     }
 
     /// Returns the settings of the bucket of `payload`, or the defaults if it has none.
-    fn config_around(&self, payload: &Payload) -> Result<BucketConfig, Error> {
+    fn bucket_config_of(&self, payload: &Payload) -> Result<BucketConfig, Error> {
         let Some(object) = payload.object() else {
             return Ok(BucketConfig::default());
         };

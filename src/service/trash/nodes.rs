@@ -123,7 +123,7 @@ impl Service {
                 }
             }
         }
-        pieces.retain(|_, pieces| are_enough(pieces));
+        pieces.retain(|_, pieces| can_rebuild_block(pieces));
         Ok(ReadableBlocks(pieces.into_keys().collect()))
     }
 
@@ -160,12 +160,15 @@ impl Service {
 }
 
 /// Returns whether a block can be read from these pieces.
-fn are_enough(pieces: &BTreeSet<Piece>) -> bool {
-    let codes = || {
-        pieces
-            .iter()
-            .filter_map(|piece| Some(piece.shard()?.code()))
-    };
-    pieces.contains(&Piece::Whole)
-        || codes().any(|code| codes().filter(|other| *other == code).count() >= code.data())
+fn can_rebuild_block(pieces: &BTreeSet<Piece>) -> bool {
+    if pieces.contains(&Piece::Whole) {
+        return true;
+    }
+    // Shards of different erasure codes cannot be combined, so those of each code count alone.
+    let shards = pieces.iter().filter_map(|piece| piece.shard());
+    let codes: Vec<_> = shards.map(|shard| shard.code()).collect();
+    codes.iter().any(|code| {
+        let count = codes.iter().filter(|other| *other == code).count();
+        count >= code.data()
+    })
 }

@@ -100,6 +100,7 @@ impl TrashRestore<'_> {
         let readable = service.readable_blocks(chosen.iter()).await?;
 
         let mut files = Vec::new();
+        // A run is either one large file, or neighbouring small ones that are written concurrently.
         for run in chosen.chunk_by(|one, other| is_small(one) && is_small(other)) {
             let writes = stream::iter(run)
                 .map(|entry| Box::pin(self.rewrite(entry, readable.has_all_of(entry))));
@@ -109,7 +110,7 @@ impl TrashRestore<'_> {
         let missing = entries.missing.into_iter().collect();
         let pushed_out = entries
             .pushed_out
-            .filter(|time| self.moment().is_some_and(|since| *time >= since));
+            .filter(|time| self.target_time().is_some_and(|since| *time >= since));
         Ok(TrashRestoreResponse {
             files,
             pushed_out: pushed_out.map(rfc3339),
@@ -118,14 +119,18 @@ impl TrashRestore<'_> {
         })
     }
 
-    /// Returns the time whose state the request asks for, unless it picks its versions otherwise.
-    fn moment(&self) -> Option<WallTime> {
-        self.cursor
-            .since
-            .filter(|_| self.id.is_none() && !self.request.lost)
+    /// Returns the time to which the request wants to take the files back, which is its `since`.
+    /// Returns `None` if it has none, or picks its versions by `id` or `lost`.
+    fn target_time(&self) -> Option<WallTime> {
+        if self.id.is_some() || self.request.lost {
+            return None;
+        }
+        self.cursor.since
     }
 
     /// Chooses a version for each of the next files. Also returns the `next` of the response.
+    ///
+    /// The versions of a file arrive together, the newest first. A page ends only between files.
     async fn choose(
         &self,
         entries: &mut MergedEntries<'_>,
@@ -139,6 +144,7 @@ impl TrashRestore<'_> {
             if let Some(last) = previous.replace(name.clone())
                 && !last.is_same_file(&name)
             {
+                // A new file begins, so the choice for the previous one is final.
                 if let Some(best) = best.take() {
                     bytes += payload_of(&best)?.size;
                     chosen.push(best);
@@ -150,7 +156,7 @@ impl TrashRestore<'_> {
                     return Ok((chosen, Some(self.cursor.next(last)?)));
                 }
             }
-            if self.looks_beyond(best.as_ref()) && self.is_wanted(&entry).await? {
+            if self.prefers_older_than(best.as_ref()) && self.is_wanted(&entry).await? {
                 best = Some(entry);
             }
         }
@@ -160,18 +166,18 @@ impl TrashRestore<'_> {
 
     /// Returns whether an older version would be better than the `best` one so far. With `since`,
     /// the right version is the one that was current then, or else the first one after that.
-    fn looks_beyond(&self, best: Option<&TrashEntry>) -> bool {
+    fn prefers_older_than(&self, best: Option<&TrashEntry>) -> bool {
         let Some(best) = best else {
             return true;
         };
         let uploaded = best.version.written().wall();
-        self.moment().is_some_and(|since| uploaded >= since)
+        self.target_time().is_some_and(|since| uploaded >= since)
     }
 
     /// Returns whether an entry meets the conditions of the request.
     async fn is_wanted(&self, entry: &TrashEntry) -> Result<bool, Error> {
         let has_id = self.id.is_none_or(|id| id == TrashId::of(&entry.version));
-        if !has_id || !self.cursor.reaches(entry) || self.is_needless(entry)? {
+        if !has_id || !self.cursor.is_in_period(entry) || self.is_needless(entry)? {
             return Ok(false);
         }
         if !self.request.lost {
@@ -184,19 +190,21 @@ impl TrashRestore<'_> {
         Ok(readable.has_all_of(entry))
     }
 
-    /// Returns whether an entry has nothing to put right: it marks a folder that becomes a whole
-    /// bucket, or it is an earlier version of a file that has not changed since the wanted moment.
+    /// Returns whether to skip an entry because it has nothing to restore. There are two cases:
+    ///
+    /// - It is the empty marker of a folder that is restored to the root of a bucket.
+    /// - It is an earlier version of a file that has not changed since the target time.
     fn is_needless(&self, entry: &TrashEntry) -> Result<bool, Error> {
         if let Some((_, folder)) = &self.destination {
             let is_root = folder.is_empty() && self.path.relative(&entry.name().key).is_empty();
             return Ok(is_root && payload_of(entry)?.size == 0);
         }
-        let Some(since) = self
-            .moment()
-            .filter(|_| entry.version.content.is_archived())
-        else {
+        let Some(since) = self.target_time() else {
             return Ok(false);
         };
+        if !entry.version.content.is_archived() {
+            return Ok(false);
+        }
         let blob = self.service.guid_for(entry, payload_of(entry)?);
         let record = self.service.store.blob(blob)?.unwrap_or_default();
         Ok(record

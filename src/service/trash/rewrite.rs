@@ -93,7 +93,7 @@ impl TrashRestore<'_> {
             service.resource_of(blob, &payload),
         )?;
         if payload.encrypted_fields().is_some() {
-            // Report why it could not be decrypted.
+            // The caller could not decrypt the payload. Try again, to fail with the reason.
             service.decrypt_entry(entry)?;
         }
         let config = self.adapt(&mut payload, &mut file.warnings)?;
@@ -118,11 +118,12 @@ impl TrashRestore<'_> {
             Some(_) => return Ok(RestoreOutcome::Exists),
         };
 
-        if is_public(&payload, &config)
-            && !self.request.public
-            && (file.to != file.path || !service.is_still_public(entry, current)?)
-        {
-            return Ok(RestoreOutcome::WouldBePublic);
+        if is_public(&payload, &config) && !self.request.public {
+            let is_in_own_place = file.to == file.path;
+            let may_be_public = is_in_own_place && service.is_still_public(entry, current)?;
+            if !may_be_public {
+                return Ok(RestoreOutcome::WouldBePublic);
+            }
         }
         if !is_complete {
             return Err(incomplete());
@@ -141,7 +142,8 @@ impl TrashRestore<'_> {
         current: &Payload,
         config: &BucketConfig,
     ) -> Result<(), Error> {
-        // Its time says when it was destroyed, and not until when it was current.
+        // The entry of an archived version has the time of its destruction. That does not say when
+        // the version was current, so `since` cannot choose it.
         if entry.version.content.is_archived() && self.request.id.is_none() {
             let why = "The trash has only an earlier version from the bucket's history. Choose it \
                        by its id, or use `gossip-cdn bucket restore`.";
@@ -158,7 +160,9 @@ impl TrashRestore<'_> {
         Ok(())
     }
 
-    /// Makes `payload` fit for a new version in its place, and returns the settings there.
+    /// Prepares `payload` to be written as a new version: removes an expiry or a retention that has
+    /// passed, and what its bucket does not allow. Adds `warnings` for the client, and returns the
+    /// settings of that bucket.
     fn adapt(
         &self,
         payload: &mut Payload,
@@ -197,11 +201,9 @@ impl TrashRestore<'_> {
             return Err(Error::BucketState(why.to_owned()));
         }
         drop_what_is_not_allowed(&config, object, warnings);
-        if let Some((expiry, rule)) =
-            config
-                .lifecycle
-                .expiry(&object.key, size, &object.tags, Standing::Current(now))
-        {
+        let standing = Standing::Current(now);
+        let lifecycle = &config.lifecycle;
+        if let Some((expiry, rule)) = lifecycle.expiry(&object.key, size, &object.tags, standing) {
             let when = if expiry <= now {
                 "at once".to_owned()
             } else {
@@ -310,7 +312,8 @@ impl TrashRestore<'_> {
             Some(object) => encryption.plan_object(object, false)?,
             None => encryption.plan_blob(target.blob, payload.is_public_blob(), false)?,
         };
-        if payload.is_encrypted() || !plan.is_encrypted() {
+        let needs_encrypting = plan.is_encrypted() && !payload.is_encrypted();
+        if !needs_encrypting {
             let kept = reader.upload_removed(ticket, &source, target).await?;
             return Ok(kept.as_copy_of(payload));
         }

@@ -18,11 +18,10 @@ impl Service {
         blob: BlobId,
         place: Option<(&str, &str)>,
     ) -> Result<Option<TrashPath>, Error> {
-        if blob.is_hidden()
-            || blob
-                .owner()
-                .is_some_and(|owner| owner != self.buckets.owner)
-        {
+        let is_foreign = blob
+            .owner()
+            .is_some_and(|owner| owner != self.buckets.owner);
+        if blob.is_hidden() || is_foreign {
             return Ok(None);
         }
         let owner = blob.owner().unwrap_or(OwnerId::FOUNDER);

@@ -73,7 +73,8 @@ impl Backlog {
         }
     }
 
-    /// Returns the position from which to read the next batches.
+    /// Returns the position from which to read the next batches. While no key is held, that is the
+    /// start of the queue, because all earlier batches have been deleted.
     pub(super) fn cursor(&self) -> Position {
         if self.held.is_empty() {
             QUEUE_START
@@ -112,13 +113,13 @@ impl Backlog {
             return Vec::new();
         }
         let mut lists: Vec<Vec<Event<'b>>> = Vec::new();
-        let mut list_of_key = BTreeMap::new();
+        let mut index_of_key = BTreeMap::new();
         for event in batches.iter().flat_map(|batch| self.sendable(batch)) {
-            let list = *list_of_key.entry(key_of(event)).or_insert(lists.len());
-            if list == lists.len() {
+            let index = *index_of_key.entry(key_of(event)).or_insert_with(|| {
                 lists.push(Vec::new());
-            }
-            lists[list].push(event);
+                lists.len() - 1
+            });
+            lists[index].push(event);
         }
         lists
     }
@@ -164,8 +165,8 @@ impl Backlog {
         self.release(&key_of(event));
     }
 
-    /// Records that an event has failed, and holds its key. Returns whether this is a new failure,
-    /// and not one that has kept coming for several seconds.
+    /// Records that an event has failed, and holds its key. Returns whether the failure is still
+    /// new: false once the same error has recurred until its pause is [`LONGEST_PAUSE`].
     pub(super) fn on_failed(&mut self, event: Event<'_>, error: String) -> bool {
         let (batch, index) = event;
         let key = key_of(event);
@@ -173,6 +174,7 @@ impl Backlog {
             Some(held) if held.error == error => LONGEST_PAUSE.min(2 * held.pause),
             Some(_) | None => FIRST_PAUSE,
         };
+        // While no key was held, the batches were read from the start, and the cursor was unused.
         if self.held.is_empty() {
             self.cursor = QUEUE_START;
         }

@@ -57,7 +57,7 @@ struct EventQueue<'a, P> {
     reported_error: RefCell<Option<String>>,
 }
 
-/// The requests of one step of a round.
+/// Counts the results of a round's first attempts, or of its retries, and says when to stop.
 struct Tally {
     /// No request begins after this time.
     deadline: Instant,
@@ -153,7 +153,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         if seen.is_empty() && self.backlog.borrow().due().is_empty() {
             return Ok(INTERVAL);
         }
-        // A node that is still joining has not failed. It tells the others that it is unable.
+        // A node that is still joining stands by. That is no error, which would count as a failure.
         let is_joining = service.settings.joining.check(Duty::Jobs).is_err();
         if is_joining || !service.is_in_charge(&self.job).await? {
             return Ok(STANDBY_INTERVAL);
@@ -270,12 +270,16 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         }
     }
 
-    /// Updates the error in the webhook's settings. While several nodes fail, each for a reason of
-    /// its own, they do not keep replacing each other's.
+    /// Writes this node's current error into the webhook's settings, or clears the error there.
     async fn report_error(&self, webhook: &Webhook) -> Result<(), Error> {
         let error = self.backlog.borrow().error().map(str::to_owned);
-        let is_reported = webhook.error.is_some() && error == *self.reported_error.borrow();
-        if error == webhook.error || (error.is_some() && is_reported) {
+        if error == webhook.error {
+            return Ok(());
+        }
+        // If another node has replaced this node's error with its own, leave that. Otherwise nodes
+        // that fail for different reasons would keep overwriting each other's.
+        let was_reported = error.is_some() && error == *self.reported_error.borrow();
+        if was_reported && webhook.error.is_some() {
             return Ok(());
         }
         if let Some(error) = &error {

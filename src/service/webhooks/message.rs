@@ -134,11 +134,13 @@ fn event_json(owner: OwnerId, event: &BucketEvent, id: &str, sequencer: &str) ->
 
 /// Returns the id of the writer's key, or what stands for it in `dialect` if there is none.
 fn principal_of(dialect: Dialect, writer: Option<&Writer>) -> &str {
-    match (writer.map(|writer| writer.key.as_deref()), dialect) {
-        (Some(Some(key)), _) => key,
-        (_, Dialect::Minio) => "",
-        (Some(None), Dialect::Amazon) => "Anonymous",
-        (None, Dialect::Amazon) => NO_ADDRESS,
+    if let Some(key) = writer.and_then(|writer| writer.key.as_deref()) {
+        return key;
+    }
+    match dialect {
+        Dialect::Minio => "",
+        Dialect::Amazon if writer.is_some() => "Anonymous",
+        Dialect::Amazon => NO_ADDRESS,
     }
 }
 

@@ -89,8 +89,8 @@ impl Service {
         }
     }
 
-    /// Queues an entry for each actor that has exceeded its rate of routine entries, with the number
-    /// that were left out. Resets the rates for the next minute.
+    /// Queues an entry for each actor that has exceeded its rate of routine entries, with the
+    /// number that were left out. Resets the rates for the next minute.
     fn record_left_out(&self) {
         let rates = mem::take(&mut *self.blobs.trail.0.rates.lock());
         for (actor, rate) in rates.into_iter().filter(|(_, rate)| rate.left_out > 0) {
