@@ -155,10 +155,8 @@ pub(crate) fn check_list(
         max_keys: limit.map(|limit| limit.to_string()),
         ..circumstances(request)
     });
-    allow(
-        request,
-        service_of(request)?.authorize(&principal, action, listing)?,
-    );
+    let exposure = service_of(request)?.authorize(&principal, action, listing)?;
+    allow(request, exposure);
     Ok(())
 }
 

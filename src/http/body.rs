@@ -29,8 +29,8 @@ const MAX_EPILOGUE: u64 = 64 << 10;
 /// The limit of actix-web for a JSON body, in bytes.
 const MAX_JSON: usize = 2 << 20;
 
-/// Reads a whole body into memory from its client's share. Returns `None` if it has more than
-/// `max_bytes`.
+/// Reads a whole body into memory, which counts against its client's share. Returns `None` if the
+/// body has more than `max_bytes`.
 pub(crate) async fn buffer(
     request: &HttpRequest,
     body: &mut Body,

@@ -364,7 +364,7 @@ fn audit_bucket(request: &HttpRequest, name: &str) {
 
 impl BucketChange {
     /// Returns the actions with which S3 makes this change. A `Deny` of one of them holds here too.
-    fn s3_actions(&self) -> impl Iterator<Item = Action> {
+    fn s3_actions(&self) -> Vec<Action> {
         // Without `..`, a new setting cannot be forgotten.
         let Self {
             public,
@@ -382,22 +382,22 @@ impl BucketChange {
             dry_run: _,
             consistency: _,
         } = self;
-        let access = public.or(*listable).or(*public_uploads).or(*ignore_acls);
-        [
-            access.and(Some(Action::PutBucketAcl)),
-            keep_versions
-                .as_ref()
-                .and(Some(Action::PutBucketVersioning)),
-            keep_versions
-                .as_ref()
-                .and(Some(Action::PutLifecycleConfiguration)),
-            max_retention
-                .as_ref()
-                .and(Some(Action::PutBucketObjectLockConfiguration)),
-            encryption.and(Some(Action::PutEncryptionConfiguration)),
-        ]
-        .into_iter()
-        .flatten()
+        let mut actions = Vec::new();
+        let access_settings = [public, listable, public_uploads, ignore_acls];
+        if access_settings.iter().any(|setting| setting.is_some()) {
+            actions.push(Action::PutBucketAcl);
+        }
+        if keep_versions.is_some() {
+            actions.push(Action::PutBucketVersioning);
+            actions.push(Action::PutLifecycleConfiguration);
+        }
+        if max_retention.is_some() {
+            actions.push(Action::PutBucketObjectLockConfiguration);
+        }
+        if encryption.is_some() {
+            actions.push(Action::PutEncryptionConfiguration);
+        }
+        actions
     }
 
     /// Applies the change to `config`. Fails if a value is malformed, or if the result would be
@@ -486,6 +486,7 @@ impl BucketChange {
                 return Err(Error::BucketState(why.to_owned()));
             }
         }
+        // If a wider public prefix is the cause, `apply` reports that instead.
         let is_inside_public = config.has_public_prefix(&self.prefix);
         if !is_inside_public && config.publishes_folder(name, &self.prefix) != Truth::No {
             return Err(bad_settings(
@@ -607,23 +608,20 @@ fn describe(
         .into_iter()
         .filter(|prefix| !prefix.is_empty())
         .collect();
+    let whole_list = Target::Listing(&bucket.name, Some(""));
+    let everybody_may_list =
+        config.allows_everybody(Action::ListBucket, whole_list, None) != Truth::No;
+    let policy = config.policy.as_ref();
+    let has_public_writes =
+        policy.is_some_and(Policy::has_public_writes) && !config.access_block().ignore_policy;
     Ok(BucketResponse {
         usage,
         url: base_url_of(request, &service.settings) + &path_of(&bucket.name, ""),
         created: rfc3339(bucket.created),
         consistency,
         public: config.public_prefixes(&bucket.name).contains(""),
-        listable: config.is_listable
-            || config.allows_everybody(
-                Action::ListBucket,
-                Target::Listing(&bucket.name, Some("")),
-                None,
-            ) != Truth::No,
-        public_writes: config
-            .policy
-            .as_ref()
-            .is_some_and(Policy::has_public_writes)
-            && !config.access_block().ignore_policy,
+        listable: config.is_listable || everybody_may_list,
+        public_writes: has_public_writes,
         public_uploads: config.allows_public_uploads,
         ignore_acls: config.ignores_acls,
         compression: !config.is_uncompressed,

@@ -115,7 +115,8 @@ pub(crate) async fn say(
         Ok(None) => return Ok(refuse_upload(&request, Error::MessageTooLarge, incoming)),
         Err(error) => return Ok(refuse_upload(&request, error, incoming)),
     };
-    // `bytes` stays, because it holds the reservation for this copy.
+    // Copy the bytes instead of moving them: while `bytes` lives, the memory counts against the
+    // client's share.
     let body = Body::of(bytes.to_vec());
     let is_utf8 = !matches!(body, Body::Base64(_));
     if !is_utf8 && is_text_type(&media_type) {

@@ -135,6 +135,8 @@ pub async fn serve_prepared(
     }
 }
 
+/// Looks for the prepared response to `request`. The first of several equal requests is only
+/// remembered, so that a response which is requested once is never prepared.
 fn look_up(request: &HttpRequest) -> Lookup {
     let (Some(key), Ok(state), Ok(service)) = (
         key_of(request),
@@ -205,12 +207,14 @@ impl Prepared {
     fn of(response: &ServiceResponse, baseline: Baseline) -> Option<Self> {
         let request = response.request();
         let offer = reuse::take(request, response.response())?;
-        // The next request would have to pass a read barrier too.
+        // A response that has needed a read barrier is not reused, because the next request needs
+        // one too.
         let has_tried_barrier = request
             .extensions()
             .get::<Rc<Freshness>>()
             .is_some_and(|freshness| freshness.has_tried_barrier());
-        // A condition of a policy may have tested the address or the referer.
+        // Only a response for everybody is reused. Any other may depend on a condition of a policy,
+        // which can test the address or the referer.
         let exposure = request.extensions().get::<Exposure>().copied();
         let is_reusable = response.status() == StatusCode::OK
             && exposure.is_none_or(|exposure| exposure <= Exposure::Unguarded)
@@ -218,7 +222,10 @@ impl Prepared {
             && !response.headers().contains_key(header::SET_COOKIE)
             && auth::carried_link(request).is_none()
             && offer.encoded.as_ref().map_or(0, Bytes::len) <= MAX_ENCODED;
-        let source = offer.source.filter(|_| is_reusable)?;
+        if !is_reusable {
+            return None;
+        }
+        let source = offer.source?;
 
         // The values are copied, because they may be slices of larger buffers.
         let mut headers = Vec::with_capacity(response.headers().len());

@@ -356,7 +356,8 @@ async fn find_shareable(
         Shared::Blob(_) => policy::Action::GetObject,
         Shared::Folder { .. } => folder_right,
     };
-    // Each upload is checked again, so its folder may have holes.
+    // For uploads, check only the folder's own key, and not all keys under it. A policy may deny
+    // parts of the folder, because each upload is checked again.
     let checked = if let Resource::Listing(owner, bucket, prefix) = resource
         && right == policy::Action::CreateObject
     {
@@ -382,15 +383,13 @@ async fn find_shareable(
         Shared::Folder { .. } => policy::Action::ListBucket,
     };
     let has_public_files = match &shared {
-        Shared::Folder { bucket, prefix } => {
-            service.buckets.bucket(bucket)?.is_some_and(|bucket| {
-                bucket
-                    .config
-                    .public_prefixes(&bucket.name)
-                    .iter()
-                    .any(|public| prefix.starts_with(public))
-            })
-        }
+        Shared::Folder { bucket, prefix } => match service.buckets.bucket(bucket)? {
+            Some(bucket) => {
+                let prefixes = bucket.config.public_prefixes(&bucket.name);
+                prefixes.iter().any(|public| prefix.starts_with(public))
+            }
+            None => false,
+        },
         Shared::Blob(_) => false,
     };
     let is_public = has_public_files || service.allows(&Principal::ANONYMOUS, reading, resource);

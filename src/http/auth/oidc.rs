@@ -104,9 +104,9 @@ pub(crate) async fn begin_sign_in(
     service: Data<Service>,
     guards: Data<Guards>,
 ) -> Result<HttpResponse, HttpError> {
-    check_place(&request, &service, &guards)?;
+    check_sign_in_is_safe(&request, &service, &guards)?;
     let console = format!("{}/", base_url_of(&request, &service.settings));
-    if must_move(&request, &console) {
+    if needs_redirect_to_console(&request, &console) {
         let there = format!(
             "{}{}?{MOVED}",
             console.trim_end_matches('/'),
@@ -118,7 +118,7 @@ pub(crate) async fn begin_sign_in(
             .finish());
     }
     let start = service.begin_sign_in(&provider, &console).await?;
-    let (name, scope) = cookie_of(&request, &service);
+    let (name, scope) = cookie_name_and_scope(&request, &service);
     let value = start.cookie;
     let cookie =
         format!("{name}={value}; {scope}; Max-Age={SIGN_IN_SECONDS}; HttpOnly; SameSite=Lax");
@@ -131,7 +131,7 @@ pub(crate) async fn begin_sign_in(
 
 /// Returns whether the browser must first go to the host of `console`, where it will need its
 /// cookie. It is sent there only once, because a proxy may replace the host of each request.
-fn must_move(request: &HttpRequest, console: &str) -> bool {
+fn needs_redirect_to_console(request: &HttpRequest, console: &str) -> bool {
     let console = console.parse::<Uri>().unwrap_or_default();
     let is_there = host_name(request.head())
         .zip(console.host())
@@ -160,8 +160,8 @@ pub(crate) async fn finish_sign_in(
     service: Data<Service>,
     guards: Data<Guards>,
 ) -> Result<HttpResponse, HttpError> {
-    check_place(&request, &service, &guards)?;
-    let (name, scope) = cookie_of(&request, &service);
+    check_sign_in_is_safe(&request, &service, &guards)?;
+    let (name, scope) = cookie_name_and_scope(&request, &service);
     let cookie = sent_cookie(&request, name).unwrap_or_default();
     let (key, person) = service
         .finish_sign_in(cookie, &query.state, &query.code, query.iss.as_deref())
@@ -179,8 +179,13 @@ pub(crate) async fn finish_sign_in(
 }
 
 /// Checks that a session may be handed to this browser: under one of the node's own names, which no
-/// site can take later, and not in plain form across the internet.
-fn check_place(request: &HttpRequest, service: &Service, guards: &Guards) -> Result<(), Error> {
+/// site can take later, and not in plain form across the internet. Also marks the response as
+/// private.
+fn check_sign_in_is_safe(
+    request: &HttpRequest,
+    service: &Service,
+    guards: &Guards,
+) -> Result<(), Error> {
     allow(request, Exposure::Private);
     if let Some(name) = guards.hosts.unreserved_name(request.head()) {
         let why = format!(
@@ -197,7 +202,7 @@ fn check_place(request: &HttpRequest, service: &Service, guards: &Guards) -> Res
 
 /// Returns the name and the scope of the cookie that ties a sign-in to its browser. With HTTPS, its
 /// prefix keeps a site under a sibling name from planting one.
-fn cookie_of(request: &HttpRequest, service: &Service) -> (&'static str, &'static str) {
+fn cookie_name_and_scope(request: &HttpRequest, service: &Service) -> (&'static str, &'static str) {
     if base_url_of(request, &service.settings).starts_with("https") {
         ("__Host-sign-in", "Path=/; Secure")
     } else {
@@ -213,10 +218,14 @@ fn sent_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<&'a str> {
         .filter_map(|value| value.to_str().ok())
         .flat_map(|cookies| cookies.split(';'))
         .filter_map(|cookie| cookie.trim().strip_prefix(name)?.strip_prefix('='));
-    values.next().filter(|_| values.next().is_none())
+    let first = values.next()?;
+    if values.next().is_some() {
+        return None;
+    }
+    Some(first)
 }
 
-/// Notes for the audit log who has got a key. The query stays out of it.
+/// Notes for the audit trail that `subject` has got the key `key_id`, as a routine entry.
 fn audit_issue(request: &HttpRequest, key_id: &str, subject: &str) {
     note(request, |details| {
         details.action = Some(Action::Routine);

@@ -526,8 +526,11 @@ impl Download<'_> {
             reuse::depend_on(request, || service.buckets.id(&object.bucket, ""));
         }
         reuse::offer(request, || {
-            opened.at_once(&(0..found.payload.size))?;
-            let file = service.hot_file(found).filter(|_| opened.is_hit)?;
+            let is_in_memory = opened.at_once(&(0..found.payload.size)).is_some();
+            if !is_in_memory || !opened.is_hit {
+                return None;
+            }
+            let file = service.hot_file(found)?;
             Some(Box::new(PreparedFile(file)))
         });
     }
@@ -549,7 +552,8 @@ impl Download<'_> {
     }
 }
 
-/// The body of a prepared download. Its records tell whether it is current.
+/// The body of a prepared download. It is always current, because a block never changes, and the
+/// prepared response checks the file's records itself.
 struct PreparedFile(HotFile);
 
 impl BodySource for PreparedFile {

@@ -66,6 +66,7 @@ pub(crate) fn verified<E: From<PayloadError>>(
     let mut has_ended = false;
     stream::poll_fn(move |context| {
         let Some(hasher) = &mut stage else {
+            // A stream must not be polled again after its end.
             if has_ended {
                 return Poll::Ready(None);
             }
@@ -82,6 +83,7 @@ pub(crate) fn verified<E: From<PayloadError>>(
             has_ended = true;
         }
 
+        // All chunks have been passed on. Wait for their digest, and compare it.
         let outcome = ready!(hasher.poll_finish(context));
         stage = None;
         let actual: [u8; 16] = outcome.map_err(PayloadError::Io)?.finalize().into();

@@ -173,7 +173,7 @@ impl Files for SiteBucket<'_> {
                 }
                 self.send_plain(&routed).await
             }
-            // The visitor has passed the guards, and no key would be asked of them.
+            // The visitor has passed the guards, so answer 403 instead of asking for a key.
             Err(Error::Denied(Denial::NoKey)) if checks.is_restricted() => {
                 let why = "This file is private, and no rule of the site opens it.";
                 return Err(Problem::new(StatusCode::FORBIDDEN, "private-file", why).into());
@@ -251,15 +251,19 @@ impl SiteBucket<'_> {
         };
         auth::check_fresh(request, Action::GetObject, target.resource()).await?;
 
-        // The right to one object reveals no earlier version of it, and no folder of its name.
+        // A guard opens only the current object. Without this, the usual handling of a missing
+        // file could show an earlier version of it, or a folder of its name.
         if checks.opens_private_file() && route == Route::NotFound {
             return Err(Error::UnknownKey);
         }
         Ok(Routed { path, route, rules })
     }
 
-    /// Finds out what the client may read. After a guard that opens the object at `path`, or that
-    /// has taken `Authorization` for a password, the client is a visitor without a key.
+    /// Admits the request, and attaches its principal.
+    ///
+    /// If a guard has opened the private object at `path`, the client may read that object. If a
+    /// guard has used `Authorization` for a password, the client is anonymous. Otherwise its
+    /// credential counts as usual.
     async fn admit_plain(&self, path: &KeyPath, checks: &Checks<'_>) -> Result<(), Error> {
         let Self {
             request, service, ..
@@ -297,8 +301,11 @@ impl SiteBucket<'_> {
             Route::NotFound => {
                 let page = routed.path.with_key("404.html".to_owned());
                 let principal = auth::principal(self.request);
-                let is_sent = !matches!(super::has_object(self.service, &page), Ok(false))
-                    && (self.service).allows(&principal, Action::GetObject, page.resource());
+                // After an error, assume that the page exists, so that its guards are checked.
+                let may_exist = super::has_object(self.service, &page).unwrap_or(true);
+                let service = self.service;
+                let is_sent =
+                    may_exist && service.allows(&principal, Action::GetObject, page.resource());
                 is_sent.then_some(page.key)
             }
         }
