@@ -550,7 +550,7 @@ async fn read_site(request: &HttpRequest, body: Payload) -> Result<SiteSettings,
     let mut body = Body::new(request, body, client_timeout);
     let bytes = body::buffer(request, &mut body, MAX_FILE)
         .await?
-        .ok_or(Error::TooLarge(MAX_FILE as u64))?;
+        .ok_or_else(|| wrong_site(format!("a site file has at most {} KiB", MAX_FILE >> 10)))?;
 
     let text = str::from_utf8(&bytes).map_err(|_| wrong_site("a site file must be UTF-8"))?;
     let media_type = content_type(request.headers())?;
