@@ -141,9 +141,11 @@ impl Segment {
         }
     }
 
-    /// Returns whether both sizes are positive and fit below the flag of a packed entry, and agree
-    /// with each other. Compression may add at most a thousandth: quotas count only plain bytes, so
-    /// a block must not be able to hide much more.
+    /// Returns whether the stored and the plain size are both positive, both fit into a packed
+    /// entry, and agree with each other.
+    ///
+    /// Compression may add at most a thousandth. Quotas count only plain bytes, so a block must not
+    /// be able to hide much more.
     fn is_valid(&self) -> bool {
         let packable_sizes = 1..CONTINUED;
         if !packable_sizes.contains(&self.plain.size) || !packable_sizes.contains(&self.block.size)
@@ -163,7 +165,13 @@ impl Segment {
 
     /// Returns how many entries this segment has in a packed list.
     fn entry_count(&self) -> usize {
-        1 + usize::from(!self.is_plain()) + usize::from(self.encryption.is_some())
+        if self.encryption.is_some() {
+            3
+        } else if self.is_compressed() {
+            2
+        } else {
+            1
+        }
     }
 
     /// Appends this segment's entries to a packed list.
@@ -190,6 +198,8 @@ impl Segment {
         let (plain, is_encrypted) = unpack_entry(entries.split_off_first()?);
         segment.plain = plain;
         if is_encrypted {
+            // The third entry has the key's id, the salt, and a big-endian 1 if the block is
+            // compressed, or else 0.
             let (key, rest) = entries.split_off_first()?.split_first_chunk()?;
             let (salt, [0, 0, 0, flag @ (0 | 1)]) = rest.split_first_chunk()? else {
                 return None;
@@ -296,7 +306,8 @@ impl BlockList {
     }
 }
 
-/// Appends the hash of `block`, and the lower four bytes of its size.
+/// Appends the hash of `block`, and the lower four bytes of its size. If `is_continued`, the size
+/// gets the flag that says that the next entry belongs to the same segment.
 fn pack_entry(bytes: &mut Vec<u8>, block: Block, is_continued: bool) {
     let flag = if is_continued { CONTINUED } else { 0 };
     bytes.extend_from_slice(&block.hash.0);

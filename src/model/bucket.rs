@@ -146,11 +146,13 @@ impl BucketSettings {
         check_place(&self.name, "")?;
 
         let lifecycle_size = json::size(&self.config.lifecycle);
-        // A site may be as large in a closed network as in an open one.
+        // The bytes that encryption adds to the site do not count, so that a site may be as large
+        // in a closed network as in an open one.
         let site_overhead = self.config.site.as_ref().map_or(0, |site| {
             (json::size(site) - site.settings.plain_size()).min(2 * MAX_CONFIG)
         });
-        // Escapes can double a policy, and so can a merge with a concurrent one.
+        // The policy has a limit of its own. Escapes can double its size, and so can a merge with a
+        // concurrent policy.
         let policy_size = json::size(&self.config.policy).min(4 * MAX_POLICY);
         let max_size = MAX_CONFIG + lifecycle_size + site_overhead + policy_size;
         if lifecycle_size > MAX_LIFECYCLE || json::size(&self.config) > max_size {

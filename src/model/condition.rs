@@ -324,7 +324,8 @@ impl Condition {
         None
     }
 
-    /// Returns whether the write may go into the bucket that has these `settings`.
+    /// Returns whether [`Precondition::Incarnation`] and [`Precondition::BucketIsPlain`] hold for
+    /// the bucket that has these `settings`, as far as this condition has them.
     pub fn fits_bucket(&self, settings: &BucketSettings) -> bool {
         let encrypts = settings.config.encryption == Some(true);
         if encrypts && self.0.contains(&Precondition::BucketIsPlain) {

@@ -154,7 +154,8 @@ impl IssuedKey {
         inherited.unwrap_or_else(|| self.public_id())
     }
 
-    /// Returns whether this key only signs temporary keys. No client gets its secret.
+    /// Returns whether this key exists only to sign temporary keys, which its empty scope shows. No
+    /// client gets its secret.
     pub fn is_signer(&self) -> bool {
         self.scope.is_empty()
     }

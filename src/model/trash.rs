@@ -158,9 +158,10 @@ impl TrashEntry {
         }
     }
 
-    /// Adds what follows from the entry of a `later` upload of the same file: this version was gone
-    /// by then, and the file may have been made private.
-    pub fn precede(&mut self, later: &Self) {
+    /// Corrects this entry with that of a `later` upload of the same file. If the later upload has
+    /// replaced this version, the removal was no later than that. If it was not public, this
+    /// version does not count as public either, because the file may have been made private.
+    pub fn learn_from_later(&mut self, later: &Self) {
         self.was_public &= later.was_public;
         let keeps_versions = later.version.archive.is_some();
         if !keeps_versions && later.version.dominates(&self.version) {

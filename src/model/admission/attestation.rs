@@ -68,6 +68,7 @@ impl Attestation {
 
     /// Returns who has signed `digest`, or `None` if any signature is invalid.
     pub fn verify(&self, digest: ContentHash) -> Option<Signer> {
+        // These values are those of an open network. A chain replaces them.
         let mut signer = Signer {
             node: NodeId::from_public_key(&self.first.0),
             membership: None,

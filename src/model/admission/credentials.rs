@@ -375,8 +375,8 @@ impl NodeCredentials {
         }
     }
 
-    /// Returns whether this node has joined as a guest with the key of `secret`, which was
-    /// generated before that, and so looks like the secret of a founder.
+    /// Returns whether this node is a guest whose owner key is that of `secret`. Such a secret was
+    /// generated before the guest joined, so it names no guest, and looks like a founder's.
     fn is_guest_with(&self, secret: &NetworkSecret) -> bool {
         self.admission.charter.is_some()
             && secret.guest.is_none()
@@ -471,9 +471,10 @@ impl NodeCredentials {
             renewed.admission = admitted.admission;
             renewed.secrets.owner = admitted.owner;
         }
-        let owner_key = renewed.secrets.owner.as_ref();
-        let data_keys = &mut renewed.secrets.data_keys;
-        data_keys.extend(owner_key.map(DataKey::of_owner));
+        if let Some(owner_key) = &renewed.secrets.owner {
+            let data_key = DataKey::of_owner(owner_key);
+            renewed.secrets.data_keys.insert(data_key);
+        }
         renewed
     }
 

@@ -100,7 +100,8 @@ pub(super) enum Invited {
 pub struct InvitationError;
 
 impl Invitation {
-    /// Returns this invitation for a guest who has `secret`, and keeps its key.
+    /// Returns this invitation with the key of `secret` as the new guest's key, in place of a
+    /// derived one.
     #[must_use]
     pub fn for_guest_with(mut self, secret: &super::NetworkSecret) -> Self {
         self.guest_key = Some(secret.key().clone());

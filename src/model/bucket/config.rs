@@ -120,7 +120,8 @@ impl BucketConfig {
         self.allows_everybody(Action::GetObject, Target::Folder(name, prefix), None)
     }
 
-    /// Returns whether everybody may read that version of an object, under no condition.
+    /// Returns whether everybody may read this version of an object, whatever the circumstances of
+    /// the request. An archived version also needs `s3:GetObjectVersion`.
     pub fn is_public_version(&self, object: &Object) -> bool {
         let target = Target::Object(&object.bucket, &object.key);
         let allows = |action| self.allows_everybody(action, target, object.acl) == Truth::Yes;
@@ -145,6 +146,7 @@ impl BucketConfig {
         {
             prefixes.extend(policy.public_prefixes(name));
         }
+        // A `Deny` may close a whole prefix again.
         prefixes.retain(|prefix| self.publishes_folder(name, prefix) != Truth::No);
         prefixes
     }
@@ -257,11 +259,9 @@ impl BucketConfig {
             max_retention_days,
             lifecycle: self.lifecycle,
             transition_minimum: self.transition_minimum,
-            // The settings of the owner may be stricter than `false`, but not than `true`.
-            encryption: std::cmp::max_by_key(self.encryption, other.encryption, |setting| {
-                setting.map_or(1, |is_on| 2 * u8::from(is_on))
-            }),
+            encryption: stricter_encryption(self.encryption, other.encryption),
             is_uncompressed: self.is_uncompressed,
+            // The longer period wins. A bucket without one counts as having the usual period.
             trash: std::cmp::max_by_key(self.trash, other.trash, |period| {
                 period.unwrap_or_default()
             }),
@@ -269,6 +269,16 @@ impl BucketConfig {
             import: self.import,
             tags: self.tags,
         }
+    }
+}
+
+/// Returns the stricter of two settings of encryption. `None` leaves the choice to the owner's
+/// settings, so it may be stricter than `false`, but not than `true`.
+fn stricter_encryption(ours: Option<bool>, theirs: Option<bool>) -> Option<bool> {
+    match (ours, theirs) {
+        (Some(true), _) | (_, Some(true)) => Some(true),
+        (None, _) | (_, None) => None,
+        (Some(false), Some(false)) => Some(false),
     }
 }
 

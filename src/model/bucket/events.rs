@@ -260,7 +260,7 @@ impl EventKind {
 }
 
 impl Dialect {
-    /// Returns the dialect of a rule that names its webhook so.
+    /// Returns the dialect of a rule, given the name or the ARN of its `webhook`.
     pub fn of(webhook: &str) -> Self {
         if webhook.starts_with("arn:minio:") {
             Self::Minio

@@ -198,7 +198,8 @@ pub struct SiteRule {
 }
 
 impl StoredSite {
-    /// Describes `site`, whose form for a record is `settings`.
+    /// Creates the stored form of `site`. `settings` must be the same site, encrypted if the
+    /// network is closed.
     pub fn new(site: &SiteSettings, settings: Confidential<SiteSettings>) -> Self {
         Self {
             names: site.names().cloned().collect(),

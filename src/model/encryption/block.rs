@@ -89,6 +89,7 @@ impl BlockEncryption {
 }
 
 impl BlockKey {
+    /// Derives the cipher and the mask of the block that has this `salt`.
     fn new(key: &DataKey, owner: OwnerId, salt: &Salt) -> Self {
         let inputs = [&owner.0.to_be_bytes()[..], salt];
         let hasher = key.hasher("gossip-cdn 2027 key of a block", &inputs);
@@ -103,7 +104,7 @@ impl BlockKey {
         }
     }
 
-    /// Hides a hash, or reveals a hidden one.
+    /// Returns `hash` XOR the mask. That hides a plain hash, and reveals a hidden one.
     fn masked(&self, hash: ContentHash) -> ContentHash {
         ContentHash(std::array::from_fn(|at| hash.0[at] ^ self.mask[at]))
     }
@@ -153,9 +154,12 @@ impl BlockEncryptor {
     /// Takes the next bytes of the block, and returns the chunks that are complete.
     pub fn update(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut stored = take(&mut self.pending);
+        // Chunks are encrypted in place in `stored`. The one at `chunk_start` is still plain.
         stored.reserve(bytes.len() + (bytes.len() / CHUNK + 1) * TAG);
         let mut chunk_start = 0;
         while !bytes.is_empty() {
+            // A full chunk is sealed only when more bytes follow, which shows that it is not the
+            // last.
             if stored.len() - chunk_start == CHUNK {
                 self.seal(&mut stored, chunk_start, false);
                 chunk_start = stored.len();
@@ -211,22 +215,25 @@ impl BlockDecryptor {
     /// Takes the next stored bytes, and returns the wanted bytes of the chunks that are complete.
     pub fn update(&mut self, mut stored: &[u8]) -> Result<Vec<u8>, KeyError> {
         let mut plain = take(&mut self.pending);
+        // Chunks are decrypted in place in `plain`. The one at `chunk_start` is still encrypted.
         plain.reserve(stored.len());
         let mut chunk_start = 0;
         while !stored.is_empty() {
             let index = self.wanted.start / CHUNK as u64;
             let stored_rest = self.stored_size.saturating_sub(index * STORED_CHUNK as u64);
-            let length = at_most(stored_rest, STORED_CHUNK);
-            if self.is_done() || length == 0 {
+            let chunk_length = at_most(stored_rest, STORED_CHUNK);
+            // These bytes lie beyond the wanted range, or beyond the block.
+            if self.is_done() || chunk_length == 0 {
                 return Err(KeyError::Mismatch);
             }
-            let lacking = length - (plain.len() - chunk_start);
+            let lacking = chunk_length - (plain.len() - chunk_start);
             let (taken, rest) = stored.split_at(lacking.min(stored.len()));
             plain.extend_from_slice(taken);
             stored = rest;
             if taken.len() == lacking {
-                let is_last = stored_rest == length as u64;
-                chunk_start += self.open(&mut plain[chunk_start..], index, is_last)?;
+                let is_last = stored_rest == chunk_length as u64;
+                let wanted_length = self.open(&mut plain[chunk_start..], index, is_last)?;
+                chunk_start += wanted_length;
                 plain.truncate(chunk_start);
             }
         }
@@ -260,7 +267,8 @@ impl BlockDecryptor {
     }
 }
 
-/// Takes the bytes from `start` on out of `bytes`. Copies nothing if these are all.
+/// Removes and returns the bytes from `start` on. Unlike `split_off`, it copies nothing if `start`
+/// is 0.
 fn split_off_pending(bytes: &mut Vec<u8>, start: usize) -> Vec<u8> {
     if start == 0 {
         take(bytes)
@@ -269,6 +277,7 @@ fn split_off_pending(bytes: &mut Vec<u8>, start: usize) -> Vec<u8> {
     }
 }
 
+/// Returns the lesser of `length` and `limit`.
 fn at_most(length: u64, limit: usize) -> usize {
     usize::try_from(length).unwrap_or(usize::MAX).min(limit)
 }

@@ -80,6 +80,7 @@ impl DataKey {
         Self::derived("gossip-cdn 2027 data key of an owner", owner)
     }
 
+    /// Derives a key from the secret key of an owner. Different purposes give unrelated keys.
     pub(super) fn derived(purpose: &str, owner: &SecretKey) -> Self {
         ContentHash(blake3::derive_key(purpose, &owner.to_bytes())).into()
     }
@@ -145,7 +146,7 @@ impl SignedDataKey {
     }
 
     /// Returns whether the secret half of `owner` has signed this key.
-    pub fn is_of(&self, owner: PublicKey) -> bool {
+    pub fn is_signed_by(&self, owner: PublicKey) -> bool {
         let signed = [SIGNED, &self.key.id.0, &self.key.secret].concat();
         owner.has_signed(&signed, self.signature)
     }
@@ -172,8 +173,8 @@ impl EarlierKeys {
         merged
     }
 
-    /// Returns these entries as they must be for the current key of `keyring` to open all its
-    /// earlier keys. Returns `None` if nothing has to change.
+    /// Returns these entries with one that has all earlier keys of `keyring`, encrypted under its
+    /// current key. Returns `None` if that entry is there already, or if there are no earlier keys.
     pub fn updated(&self, keyring: &Keyring) -> Result<Option<Self>, KeyError> {
         if keyring.earlier.is_empty() {
             return Ok(None);
@@ -208,6 +209,9 @@ impl Keyring {
             earlier: known.clone(),
         };
         let current_id = keyring.current.as_ref().map(DataKey::id);
+        // The thief of an earlier secret can write entries under that key, but not under the
+        // current one. So only a limited number of keys is taken from the other entries. An entry
+        // that no known key opens is skipped.
         let mut trusted = Vec::new();
         let mut doubtful = Vec::new();
         for entry in &stored.0 {
@@ -252,7 +256,8 @@ impl Keyring {
         keys.find(|key| key.id == id).ok_or(KeyError::Missing(id))
     }
 
-    /// A guest can copy encrypted content into a record of its own, and then ask for that record.
+    /// Fails unless the record `blob` belongs to the owner of these keys. Otherwise a guest could
+    /// copy encrypted content into a record of its own, and have a node decrypt it.
     fn check_owner(&self, blob: BlobId) -> Result<(), KeyError> {
         if blob.owner() == Some(self.owner) {
             Ok(())
@@ -334,8 +339,8 @@ pub(super) mod tests {
     fn a_signed_key_belongs_to_one_secret() {
         let [own, other] = [1, 2].map(|secret| SecretKey::from([secret; 32]));
         let mut signed = SignedDataKey::of_owner(&own);
-        assert!(signed.is_of(own.public()) && !signed.is_of(other.public()));
+        assert!(signed.is_signed_by(own.public()) && !signed.is_signed_by(other.public()));
         signed.key = key(2);
-        assert!(!signed.is_of(own.public()));
+        assert!(!signed.is_signed_by(own.public()));
     }
 }

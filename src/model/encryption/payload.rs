@@ -103,7 +103,8 @@ impl FileSummary {
 }
 
 impl EncryptedFields {
-    /// Returns what stands for the entity tag wherever the key is not at hand.
+    /// Returns the keyed hash of the entity tag, as text. Code that does not decrypt the file uses
+    /// it in place of the real entity tag.
     pub fn keyed_tag(&self) -> String {
         text_of_keyed_tag(self.keyed_tag)
     }
@@ -201,10 +202,15 @@ impl Payload {
             }
             PayloadEncryption::Decrypted => false,
         };
-        is_valid.then_some(()).ok_or(ObjectError::Inconsistent)
+        if !is_valid {
+            return Err(ObjectError::Inconsistent);
+        }
+        Ok(())
     }
 
-    /// Returns the GUID to which the encrypted fields of this payload in the record `blob` belong.
+    /// Returns the GUID to which the encrypted fields of this payload are bound. For an object,
+    /// that is the GUID of its key, so that they stay readable when the version is archived. For
+    /// any other payload, it is `blob`.
     fn home(&self, blob: BlobId) -> BlobId {
         match (self.object(), blob.owner()) {
             (Some(object), Some(owner)) => BlobId::of_key(owner, &object.bucket, &object.key),
@@ -248,6 +254,7 @@ impl Keyring {
 
         let has_blake3 = payload.blake3().is_some();
         let headers_size = payload.object().map_or(0, Object::headers_size);
+        // The swap moves the secret fields out of the payload, and leaves empty ones there.
         let mut details = Details::default();
         details.swap_with(&mut payload);
         let summary = FileSummary {
@@ -278,8 +285,10 @@ impl Keyring {
         let home = stored.home(blob);
         let summary = self.decrypt(home, &fields.summary)?;
         let mut details = self.decrypt(home, &fields.details)?;
-        for block in stored.list.as_slice().iter().flat_map(|one| one.encryption) {
-            self.find(blob, block.key)?;
+        for segment in stored.list.as_slice() {
+            if let Some(encryption) = segment.encryption {
+                self.find(blob, encryption.key)?;
+            }
         }
         details.etag = summary.etag;
         details.swap_with(&mut payload);
@@ -307,7 +316,8 @@ impl Keyring {
         Ok(())
     }
 
-    /// Adds to the `tags` of a precondition on `blob` their stored forms under each key.
+    /// Extends the entity tags of a precondition on `blob`: for each tag and each data key, adds
+    /// the keyed form that an encrypted file would have. The original tags stay, for plain files.
     pub fn add_keyed_tags(&self, blob: BlobId, tags: &mut Vec<Tag>) {
         for tag in take(tags) {
             for key in self.keys() {
@@ -324,7 +334,7 @@ impl Keyring {
     }
 }
 
-/// The hyphen shows clients that this is not an MD5.
+/// Formats a keyed hash as an entity tag. The hyphen shows clients that this is not an MD5.
 fn text_of_keyed_tag(keyed: ContentHash) -> String {
     format!("keyed-{:032x}", u128::from_be_bytes(keyed.tag()))
 }

@@ -97,6 +97,8 @@ impl DataKey {
         }
     }
 
+    /// Returns the cipher for the field `name` of `place`. Each salt gives another key, so the
+    /// nonce can be constant.
     fn cipher_of_value(&self, place: &[u8], name: &str, salt: &Salt) -> LessSafeKey {
         let inputs = [place, name.as_bytes(), salt];
         cipher(&self.keyed_hash("gossip-cdn 2027 key of a value", &inputs))

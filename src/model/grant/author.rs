@@ -34,8 +34,8 @@ impl SecretField for Authors {
 }
 
 impl Author {
-    /// Creates an author. A name beyond [`MAX_AUTHOR`] loses its end. `issuer` is the author of
-    /// the key `by`.
+    /// Creates an author. A name that exceeds [`MAX_AUTHOR`] is truncated. If `by` is an issued
+    /// key, `issuer` is who has issued it.
     pub fn new(mut by: String, at: WallTime, issuer: Option<&Self>) -> Self {
         let mut issuers = Vec::new();
         if let Some(issuer) = issuer {
@@ -45,6 +45,7 @@ impl Author {
         }
         by.truncate(by.floor_char_boundary(MAX_AUTHOR));
         let mut author = Self { by, at, issuers };
+        // The limit is on the JSON, in which quotes and escapes take further bytes.
         while !author.is_well_formed() {
             author.by.pop();
         }

@@ -134,16 +134,20 @@ impl Identities {
         merged.unwrap_or_default()
     }
 
+    /// Merges two concurrent versions into one that allows no more than either.
     fn restricted_by(mut self, other: &Self) -> Self {
         for (name, theirs) in &other.policies {
             let ours = self.policies.get(name).unwrap_or(theirs);
             let stricter = Policy::stricter(Some(ours), Some(theirs)).unwrap_or_default();
             self.policies.insert(name.clone(), stricter);
         }
-        // The role that differs may be one that denies, so all roles of its provider go.
-        let all = self.roles.iter().chain(&other.roles);
-        let differing = all.filter(|(name, _)| self.roles.get(*name) != other.roles.get(*name));
-        let disputed = Vec::from_iter(differing.map(|(_, role)| role.provider.clone()));
+        // A role that differs may be one that denies, so all roles of its provider are removed.
+        let mut disputed = Vec::new();
+        for (name, role) in self.roles.iter().chain(&other.roles) {
+            if self.roles.get(name) != other.roles.get(name) {
+                disputed.push(role.provider.clone());
+            }
+        }
         self.roles
             .retain(|_, role| !disputed.contains(&role.provider));
         self.providers
@@ -170,9 +174,11 @@ impl Identities {
         Some(roles)
     }
 
-    /// Returns the roles that `subject` does not have, but whose `Deny` statements bind it: all of
-    /// its provider that none of its claims rules out. A missing claim rules out nothing, because a
-    /// person can ask their provider for fewer claims.
+    /// Returns the roles that `subject` does not have, but whose `Deny` statements apply to it.
+    /// These are the roles of its provider that none of its claims contradicts.
+    ///
+    /// A missing claim contradicts nothing, because a person can ask their provider for fewer
+    /// claims.
     pub fn other_roles_of<'a>(
         &'a self,
         subject: &'a Subject,
@@ -191,7 +197,8 @@ impl Identities {
 }
 
 impl Role {
-    /// Returns whether the role tells some users of its provider from the others.
+    /// Returns whether the role requires a claim other than `iss` and `aud`, which all users of its
+    /// provider share.
     pub fn names_a_claim(&self) -> bool {
         let mut names = self.claims.keys();
         names.any(|name| !COMMON_CLAIMS.contains(&name.as_str()))
@@ -217,6 +224,8 @@ impl Subject {
     /// Returns the number under which pools and links know this subject. It differs from those of
     /// all issued keys, of the admin key and of the root key.
     pub fn number(&self) -> KeyId {
+        // No issued key has `LINK_BIT`, and neither the admin key nor the root key has the bit
+        // `0b10`.
         KeyId(LINK_BIT | first_eight(&blake3::hash(self.name.as_bytes())) | 0b10)
     }
 }

@@ -217,7 +217,8 @@ impl Ledger {
         self.keys.get(&id).ok_or_else(|| self.why_missing(id))
     }
 
-    /// Returns the key that has the links of the key `id` now: its last successor, or else itself.
+    /// Returns the last successor of the key `id`, which has inherited its links. Returns `id`
+    /// itself if that key was never rotated.
     pub fn heir(&self, id: KeyId) -> KeyId {
         self.lineage(id).last().unwrap_or(id)
     }
@@ -338,11 +339,12 @@ impl Ledger {
     /// Removes the data key unless `owner` has signed it. So the thief of an earlier secret cannot
     /// make a node encrypt with a key of the thief's choice.
     pub fn retain_data_key_of(&mut self, owner: PublicKey) {
-        self.data_key.take_if(|key| !key.is_of(owner));
+        self.data_key = self.data_key.take().filter(|key| key.is_signed_by(owner));
     }
 
     /// Merges another ledger into this one.
     pub fn merge(&mut self, other: Self) {
+        // Any key beats none. Of two different keys, all nodes choose the same one.
         self.data_key = self.data_key.take().max(other.data_key);
         for (id, until) in other.revoked {
             keep_greater(&mut self.revoked, id, until);
@@ -434,7 +436,9 @@ impl Ledger {
             until,
             successor: successor.id,
         });
+        // This can fail, so the old key is changed only afterwards.
         self.issue(successor, now)?;
+        // A chosen secret that was replaced must not be chosen again.
         if entry.key.chosen_id.is_some() {
             self.ended_secrets
                 .insert(secret_hash(&entry.key.secret), now);
@@ -519,7 +523,7 @@ impl Ledger {
     /// Adds `bytes` to what the access key `id` has uploaded to the node `me`. Fails if they exceed
     /// the key's upload limit, or if too many other nodes already have a counter for this key.
     fn charge(&mut self, id: KeyId, me: NodeId, bytes: u64) -> Result<(), LedgerError> {
-        // A rotated key shares the quota of its successor.
+        // A rotated key shares the quota of its last successor that is still in the ledger.
         let payer = self
             .lineage(id)
             .take_while(|id| self.keys.contains_key(id))

@@ -96,7 +96,7 @@ pub(crate) struct Statement {
     pub(crate) resources: Vec<Pattern>,
     /// Whether it applies to all resources except those.
     pub(crate) excludes_resources: bool,
-    /// Whether it also applies to the node as a whole.
+    /// Whether it applies to the node as a whole. This does not depend on `excludes_resources`.
     pub(crate) covers_node: bool,
     /// All of them must hold.
     pub(crate) conditions: Vec<Condition>,
@@ -133,7 +133,7 @@ impl Not for Truth {
 }
 
 impl Truth {
-    /// Returns the disjunction of `values`.
+    /// Returns the disjunction of `values`, which is [`Self::No`] if there are none.
     fn any(values: impl IntoIterator<Item = Self>) -> Self {
         values.into_iter().max().unwrap_or(Self::No)
     }
@@ -167,7 +167,7 @@ impl Policy {
     /// Parses the policy of a key, a role or a session. The error names the statement that cannot
     /// be enforced, and says why.
     pub fn of_key(text: &str) -> Result<Self, String> {
-        let policy = Self::within_limit(text)?;
+        let policy = Self::parse_within_limit(text)?;
         for statement in policy.statements() {
             if !statement.parties.is_empty() {
                 let label = &statement.label;
@@ -182,7 +182,7 @@ impl Policy {
     /// Parses the policy of `bucket`. The error names the statement that cannot be enforced, and
     /// says why.
     pub fn of_bucket(bucket: &str, text: &str) -> Result<Self, String> {
-        let policy = Self::within_limit(text)?;
+        let policy = Self::parse_within_limit(text)?;
         for statement in policy.statements() {
             document::check_fits_bucket(statement, bucket)
                 .map_err(|why| format!("{}: {why}", statement.label))?;
@@ -198,13 +198,15 @@ impl Policy {
         }
     }
 
-    fn within_limit(text: &str) -> Result<Self, String> {
+    /// Parses a policy that a client has sent, which must not exceed [`MAX_POLICY`].
+    fn parse_within_limit(text: &str) -> Result<Self, String> {
         if text.len() > MAX_POLICY {
             return Err(format!("it is longer than {MAX_POLICY} bytes"));
         }
         Self::parse(text)
     }
 
+    /// Parses a policy of any length, or takes it from the cache of this thread.
     fn parse(text: &str) -> Result<Self, String> {
         PARSED.with_borrow_mut(|parsed| {
             if let Some(policy) = parsed.by_text.get(text) {
@@ -287,8 +289,8 @@ impl Policy {
         conditions.any(Condition::tests_circumstances)
     }
 
-    /// Returns where this policy may allow `requester` something. Each place is the text with which
-    /// the resources of a statement begin, and whether more can follow.
+    /// Returns where this policy may allow `requester` something. For each resource of an `Allow`,
+    /// that is the text before its first wildcard, and whether it has a wildcard.
     pub fn places(&self, requester: &Requester<'_>) -> Vec<(String, bool)> {
         let mut places = Vec::new();
         for statement in self.statements() {
@@ -320,6 +322,8 @@ impl Policy {
                 continue;
             }
             for pattern in &statement.resources {
+                // The text before the first wildcard is only a candidate. It is a public prefix if
+                // the pattern matches every key that begins with it.
                 let (beginning, _) = pattern.beginning(&anybody);
                 let prefix = beginning.strip_prefix(&root).unwrap_or_default();
                 let matching = Matching::new(&anybody);
@@ -345,9 +349,12 @@ impl Policy {
         if ours == theirs {
             return ours.cloned();
         }
-        // The order makes the result the same at all nodes.
-        let both = [ours.min(theirs), ours.max(theirs)].into_iter().flatten();
-        Self::select(both, |statement| statement.effect == Effect::Deny)
+        // Sorting makes the result the same at all nodes.
+        let mut both = [ours, theirs];
+        both.sort();
+        Self::select(both.into_iter().flatten(), |statement| {
+            statement.effect == Effect::Deny
+        })
     }
 
     /// Builds a policy of the statements that `keep` accepts; `None` if there are none.

@@ -224,8 +224,11 @@ impl Permission {
         right.is_in(self.rights) || right.wider().is_some_and(|wider| self.includes(wider))
     }
 
-    /// Returns the statements for which this permission stands.
+    /// Returns the statements for which this permission stands. Without a place, one statement
+    /// covers everything. Otherwise there are three: for the objects, for their listing, and for
+    /// the bucket.
     fn statements(&self) -> Vec<Statement> {
+        // Builds an `Allow` of those actions of this permission that `keep` accepts.
         let allow = |keep: &dyn Fn(Action) -> bool, resource, conditions| Statement {
             label: format!("the permission {self}"),
             effect: Effect::Allow,
@@ -242,7 +245,8 @@ impl Permission {
         };
 
         let objects = place.pattern(&[Piece::Text(format!("/{}", place.prefix())), Piece::AnyText]);
-        let on_prefix = vec![Condition::on_prefix(place.prefix())];
+        let prefix_condition = vec![Condition::on_prefix(place.prefix())];
+        let on_object = |action: Action| action.kind() == ActionKind::Object;
         let on_bucket = |action: Action| {
             // Some clients create their bucket before every upload into their folder.
             let may_create = action == Action::CreateBucket && !place.keys.ends_with('*');
@@ -255,8 +259,8 @@ impl Permission {
             action.kind() == ActionKind::Listing && may_see
         };
         vec![
-            allow(&|it| it.kind() == ActionKind::Object, objects, Vec::new()),
-            allow(&on_listing, place.pattern(&[]), on_prefix),
+            allow(&on_object, objects, Vec::new()),
+            allow(&on_listing, place.pattern(&[]), prefix_condition),
             allow(&on_bucket, place.pattern(&[]), Vec::new()),
         ]
     }
@@ -306,7 +310,8 @@ impl KeyScope {
         self.policies.iter().chain(&self.limits)
     }
 
-    /// Returns whether the scope has no entry, which no client can ask for.
+    /// Returns whether the scope has no permission, policy or limit. Clients cannot create such a
+    /// scope, because [`Self::parse`] refuses it.
     pub fn is_empty(&self) -> bool {
         self.permissions.is_empty() && self.names().next().is_none()
     }

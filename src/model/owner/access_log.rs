@@ -60,7 +60,10 @@ fn read_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, 
     match Option::deserialize(deserializer)? {
         None => Ok(None),
         Some(Spelling::Bytes(bytes)) => Ok(Some(bytes)),
-        Some(Spelling::Text(text)) => Ok(Some(text.parse::<Size>().map_err(de::Error::custom)?.0)),
+        Some(Spelling::Text(text)) => match text.parse::<Size>() {
+            Ok(Size(bytes)) => Ok(Some(bytes)),
+            Err(why) => Err(de::Error::custom(why)),
+        },
     }
 }
 

@@ -27,11 +27,11 @@ pub struct Emptying {
 pub struct Emptyings(pub BTreeSet<Emptying>);
 
 impl Emptying {
-    /// Returns whether this may have come after the removal of `entry`, for all that a node can
-    /// tell which has `learned` of it at that time.
+    /// Returns whether `entry` may have been in the trash when this emptying was ordered. `learned`
+    /// is when this node learned of the emptying.
     ///
     /// A node that was away sees only the last of the writes that it has missed. An earlier one may
-    /// have removed the version before the command, so such a node gives up the entry.
+    /// have removed the version before the emptying, so the answer is true in that case too.
     pub fn may_follow(&self, entry: &TrashEntry, learned: WallTime) -> bool {
         let was_removed = entry.time() <= self.time;
         let may_have_been_removed =
@@ -39,6 +39,7 @@ impl Emptying {
         was_removed || may_have_been_removed
     }
 
+    /// Returns whether this emptying removes every entry that `other` removes.
     fn includes(&self, other: &Self) -> bool {
         self.time >= other.time && self.path.includes(&other.path)
     }
@@ -64,7 +65,7 @@ impl Emptyings {
         merged
     }
 
-    /// Adds an emptying, and removes those that follow from it.
+    /// Adds an emptying, and removes those that it makes redundant.
     pub fn add(&mut self, new: Emptying) {
         self.0.retain(|old| !new.includes(old));
         self.0.insert(new);

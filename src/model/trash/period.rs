@@ -54,7 +54,8 @@ impl FromStr for TrashPeriod {
             return Ok(Self::OFF);
         }
         for (unit, seconds) in UNITS {
-            if let Some(Ok(count)) = text.strip_suffix(unit).map(str::parse::<u64>)
+            if let Some(number) = text.strip_suffix(unit)
+                && let Ok(count) = number.parse::<u64>()
                 && (1..=LONGEST / seconds).contains(&count)
             {
                 return Ok(Self(count * seconds));

@@ -358,7 +358,7 @@ impl Payload {
     }
 
     /// Returns the BLAKE3 hash of all bytes of this payload, if the uploader's node has computed
-    /// it.
+    /// it. Returns `None` while the digests are encrypted.
     pub fn blake3(&self) -> Option<ContentHash> {
         let is_of_bytes = self.only_block().is_some() || self.sha256.is_some();
         (is_of_bytes && self.encrypted_fields().is_none()).then_some(self.hash)

@@ -65,7 +65,7 @@ impl<'a> MergedEntries<'a> {
             if let Some(later) = &self.previous
                 && later.name().is_same_file(&name)
             {
-                entry.precede(later);
+                entry.learn_from_later(later);
             }
             self.previous = Some(entry.clone());
             if self.skipped != Some(name) {

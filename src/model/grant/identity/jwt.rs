@@ -65,7 +65,7 @@ pub enum JwtError {
     /// It is no JSON Web Token, or it lacks `sub` or `exp`.
     #[error("is not a JSON Web Token with a subject and an expiry time")]
     Malformed,
-    /// It is unsigned, or has another algorithm.
+    /// It is unsigned, has another algorithm, or requires an extension (`crit`).
     #[error("is not signed with RS256, ES256 or EdDSA")]
     Algorithm,
     /// No key of the provider has signed it.
@@ -85,7 +85,7 @@ pub enum JwtError {
 impl<'a> Jwt<'a> {
     /// Parses the compact form.
     pub fn parse(text: &'a str) -> Result<Self, JwtError> {
-        let jwt = Self::decode(text).ok_or(JwtError::Malformed)?;
+        let jwt = Self::from_compact(text).ok_or(JwtError::Malformed)?;
         let is_supported = ["RS256", "ES256", "EdDSA", "Ed25519"].contains(&&*jwt.header.alg);
         if !is_supported || jwt.header.crit.is_some() {
             return Err(JwtError::Algorithm);
@@ -93,14 +93,18 @@ impl<'a> Jwt<'a> {
         Ok(jwt)
     }
 
-    fn decode(text: &'a str) -> Option<Self> {
-        let (signed, signature) = text.rsplit_once('.').filter(|_| text.len() <= MAX_JWT)?;
+    /// Decodes `HEADER.PAYLOAD.SIGNATURE`. Returns `None` if that is malformed or too long.
+    fn from_compact(text: &'a str) -> Option<Self> {
+        if text.len() > MAX_JWT {
+            return None;
+        }
+        let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
         Some(Self {
             signed,
-            signature: decode(signature)?,
-            header: serde_json::from_slice(&decode(header)?).ok()?,
-            payload: serde_json::from_slice(&decode(payload)?).ok()?,
+            signature: decode_base64(signature)?,
+            header: serde_json::from_slice(&decode_base64(header)?).ok()?,
+            payload: serde_json::from_slice(&decode_base64(payload)?).ok()?,
         })
     }
 
@@ -119,7 +123,7 @@ impl<'a> Jwt<'a> {
         audience: &str,
         now: WallTime,
     ) -> Result<&Map<String, Value>, JwtError> {
-        let mut candidates = keys.keys.iter().filter(|key| self.may_name(key));
+        let mut candidates = keys.keys.iter().filter(|key| self.is_candidate(key));
         if !candidates.any(|key| self.is_signed_by(key) == Some(true)) {
             return Err(JwtError::Signature);
         }
@@ -130,7 +134,10 @@ impl<'a> Jwt<'a> {
         let subject = self.payload.get("sub").and_then(Value::as_str);
         let expiry = self.payload.get("exp").and_then(Value::as_f64);
         let start = self.payload.get("nbf").map_or(Some(0.0), Value::as_f64);
-        let (Some(1..), Some(expiry), Some(start)) = (subject.map(str::len), expiry, start) else {
+        if subject.is_none_or(str::is_empty) {
+            return Err(JwtError::Malformed);
+        }
+        let (Some(expiry), Some(start)) = (expiry, start) else {
             return Err(JwtError::Malformed);
         };
         let now = now.0 as f64 / 1000.0;
@@ -143,7 +150,9 @@ impl<'a> Jwt<'a> {
         Ok(&self.payload)
     }
 
-    fn may_name(&self, key: &Jwk) -> bool {
+    /// Returns whether `key` is worth trying: it is for signatures, and has the token's key id if
+    /// the token names one.
+    fn is_candidate(&self, key: &Jwk) -> bool {
         let is_for_signatures = key.purpose.as_ref().is_none_or(|purpose| purpose == "sig");
         is_for_signatures && (self.header.kid.is_none() || self.header.kid == key.kid)
     }
@@ -153,8 +162,8 @@ impl<'a> Jwt<'a> {
         let message = self.signed.as_bytes();
         let result = match (&*self.header.alg, &*key.kty, &*key.crv) {
             ("RS256", "RSA", _) => {
-                let n = decode(&key.n)?;
-                let e = decode(&key.e)?;
+                let n = decode_base64(&key.n)?;
+                let e = decode_base64(&key.e)?;
                 // RFC 7518 warns of libraries that put a zero before the modulus.
                 let n = n.strip_prefix(&[0]).unwrap_or(&n);
                 let public = RsaPublicKeyComponents { n, e: &e };
@@ -162,12 +171,13 @@ impl<'a> Jwt<'a> {
             }
             ("ES256", "EC", "P-256") => {
                 // The first byte marks an uncompressed point (SEC 1).
-                let point = [vec![4], decode(&key.x)?, decode(&key.y)?].concat();
+                let point = [vec![4], decode_base64(&key.x)?, decode_base64(&key.y)?].concat();
                 let public = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point);
                 public.verify(message, &self.signature)
             }
             ("EdDSA" | "Ed25519", "OKP", "Ed25519") => {
-                UnparsedPublicKey::new(&ED25519, decode(&key.x)?).verify(message, &self.signature)
+                UnparsedPublicKey::new(&ED25519, decode_base64(&key.x)?)
+                    .verify(message, &self.signature)
             }
             _ => return None,
         };
@@ -197,6 +207,7 @@ pub fn claims_of(payload: &Map<String, Value>) -> Claims {
     claims
 }
 
+/// Adds the members of a JSON object to `claims`, with `prefix` before their names.
 fn add_claims(claims: &mut Claims, prefix: &str, object: &Map<String, Value>) {
     let text_of = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
@@ -215,6 +226,6 @@ fn add_claims(claims: &mut Claims, prefix: &str, object: &Map<String, Value>) {
     }
 }
 
-fn decode(text: &str) -> Option<Vec<u8>> {
+fn decode_base64(text: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok()
 }

@@ -67,6 +67,7 @@ impl Ledger {
         self.root_aliases.get(&alias).copied()
     }
 
+    /// Adds an invitation, unless there are [`MAX_INVITATIONS`] unexpired ones already.
     pub(super) fn invite(
         &mut self,
         id: KeyId,
@@ -95,7 +96,8 @@ impl Ledger {
         }
     }
 
-    /// Revokes the invitations of revoked keys, and cuts both lists to their maximum lengths.
+    /// Revokes the invitations of revoked keys. Then removes the revoked invitations and aliases,
+    /// and cuts both lists to their maximum lengths.
     pub(super) fn trim_creators(&mut self) {
         for (id, invitation) in &self.invitations {
             if self.revoked.contains_key(&invitation.creator) {

@@ -270,8 +270,11 @@ impl ActionSet {
         self.0 |= 1 << action as u8;
     }
 
-    /// Returns what an `Allow` with these patterns in its `Action` or `NotAction` allows. Only a
-    /// pattern of `Action` that begins with `gossip:` allows an action of that service.
+    /// Returns the actions that an `Allow` allows. `patterns` are those of its `Action`, or of its
+    /// `NotAction` if `is_negated`.
+    ///
+    /// An action of the service `gossip` must be named by a pattern that begins with `gossip:`.
+    /// Neither `*` nor a `NotAction` names one.
     pub(super) fn allowed_by(patterns: &[&str], is_negated: bool) -> Result<Self, String> {
         let named = Self::named_by(patterns)?;
         let allowed = if is_negated {
@@ -282,13 +285,18 @@ impl ActionSet {
             own_patterns.retain(|pattern| pattern.to_ascii_lowercase().starts_with("gossip:"));
             let own = Self::named_by(&own_patterns)?;
             Self::filter(|action| {
-                own.contains(action) || (!action.is_own() && named.contains(action))
+                if action.is_own() {
+                    own.contains(action)
+                } else {
+                    named.contains(action)
+                }
             })
         };
         Ok(allowed.with_included())
     }
 
-    /// Returns what a `Deny` with these patterns in its `Action` or `NotAction` denies.
+    /// Returns the actions that a `Deny` denies. `patterns` are those of its `Action`, or of its
+    /// `NotAction` if `is_negated`.
     pub(super) fn denied_by(patterns: &[&str], is_negated: bool) -> Result<Self, String> {
         let mut named = Self::named_by(patterns)?;
         if is_negated {
@@ -306,7 +314,8 @@ impl ActionSet {
     /// Returns whether the set has an action of Gossip CDN's own that no action of S3 includes.
     pub(super) fn exceeds_s3(self) -> bool {
         let of_s3 = Self::filter(|action| !action.is_own()).with_included();
-        self.0 & !of_s3.0 != 0
+        let beyond_s3 = Self::filter(|action| self.contains(action) && !of_s3.contains(action));
+        !beyond_s3.is_empty()
     }
 
     /// Returns the actions that any of `patterns` matches. Fails if one of them means nothing here,
@@ -323,6 +332,7 @@ impl ActionSet {
         Ok(named)
     }
 
+    /// Returns this set with the narrower actions that its actions include: see [`INCLUDES`].
     fn with_included(mut self) -> Self {
         for (wide, narrow) in INCLUDES {
             if self.contains(wide) {
@@ -344,6 +354,7 @@ fn is_foreign(pattern: &str) -> bool {
     }
     let is_special_case = SPECIAL_CASES.iter().any(|case| matches(&pattern, case.0));
     let mut unsupported = UNSUPPORTED.split_whitespace();
+    // Both texts may have wildcards, so each is tried as the pattern for the other.
     is_special_case || unsupported.any(|known| matches(known, name) || matches(name, known))
 }
 

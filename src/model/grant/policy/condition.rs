@@ -136,6 +136,7 @@ impl Condition {
     pub(super) fn parse(operator: &str, key: &str, values: &[String]) -> Result<Self, String> {
         let parsed_key = Key::parse(key)?;
         if operator == "Null" {
+            // `"Null": true` asks for a missing fact, and `"Null": false` for any value.
             let wanted = parse_booleans(values)?;
             return Ok(Self {
                 key: parsed_key,
@@ -146,6 +147,7 @@ impl Condition {
         }
 
         let plain_operator = operator.strip_suffix("IfExists").unwrap_or(operator);
+        let has_if_exists = plain_operator != operator;
         let is_negated = plain_operator.contains("Not");
         let test = Test::parse(plain_operator, values)?;
         // An operator of the wrong type would never match, and so would turn a `Deny` off.
@@ -168,7 +170,7 @@ impl Condition {
             key: parsed_key,
             test,
             is_negated,
-            holds_if_missing: is_negated || plain_operator != operator,
+            holds_if_missing: is_negated || has_if_exists,
         })
     }
 
@@ -183,7 +185,8 @@ impl Condition {
         }
     }
 
-    /// Returns whether the condition tests more than the credential and the URL of a download.
+    /// Returns whether the condition tests the client's address, its use of HTTPS or its referrer,
+    /// in which two downloads with the same credential and URL can differ.
     pub(super) fn tests_circumstances(&self) -> bool {
         matches!(
             self.key,
@@ -200,6 +203,8 @@ impl Condition {
     ) -> Truth {
         let continues_upload = query.circumstances.is_some_and(|it| it.continues_upload);
         if continues_upload && matches!(self.key, Key::Acl | Key::Encryption) {
+            // These facts were judged when the upload began. So an `Allow` still applies, and a
+            // `Deny` does not.
             return Truth::from(effect == Effect::Allow);
         }
         let passes = match self.key.fact(query, matching.requester) {
@@ -233,6 +238,7 @@ impl Key {
         })
     }
 
+    /// Returns what `query` and `requester` say about the value of this key.
     fn fact<'a>(&self, query: &Query<'a>, requester: &'a Requester<'_>) -> Fact<'a> {
         let optional = |value: Option<&'a str>| match value {
             Some(value) => Fact::One(value.into()),
@@ -267,6 +273,7 @@ impl Key {
 }
 
 impl Test {
+    /// Parses the test of an operator without `IfExists`. The caller applies a `Not` in its name.
     fn parse(operator: &str, values: &[String]) -> Result<Self, String> {
         use Ordering::{Equal, Greater, Less};
 
@@ -310,16 +317,19 @@ impl Test {
                 let equals = |it: &Pattern| it.equals_in_any_case(value, matching);
                 Truth::any(patterns.iter().map(equals))
             }
-            Self::Number(orderings, limits) => value.parse().map_or(Truth::Maybe, |it: i64| {
-                Truth::from(
-                    limits
-                        .iter()
-                        .any(|limit| orderings.contains(&it.cmp(limit))),
-                )
-            }),
-            Self::Address(ranges) => value.parse().map_or(Truth::Maybe, |it: IpAddr| {
-                Truth::from(ranges.iter().any(|range| range.contains(&it)))
-            }),
+            Self::Number(orderings, limits) => {
+                let Ok(number) = value.parse::<i64>() else {
+                    return Truth::Maybe;
+                };
+                let fits = |limit: &i64| orderings.contains(&number.cmp(limit));
+                Truth::from(limits.iter().any(fits))
+            }
+            Self::Address(ranges) => {
+                let Ok(address) = value.parse::<IpAddr>() else {
+                    return Truth::Maybe;
+                };
+                Truth::from(ranges.iter().any(|range| range.contains(&address)))
+            }
             Self::Constant(passes) => Truth::from(*passes),
         }
     }

@@ -100,9 +100,12 @@ pub enum Reason<'a> {
     TooCostly,
 }
 
-/// The strongest of the grounds that were considered, with its reason.
+/// Whether any of the statements or settings considered so far applies, and which one.
 #[derive(Clone, Copy)]
-struct Ground<'a>(Truth, Reason<'a>);
+struct Finding<'a> {
+    applies: Truth,
+    reason: Reason<'a>,
+}
 
 /// A query, with the text that the patterns of resources must match.
 struct Evaluation<'a, 'q> {
@@ -130,9 +133,9 @@ impl Requester<'_> {
         self.claims?.get(name)
     }
 
-    /// Returns whether a statement with that `effect` means this requester by `party`, and not as
-    /// everybody.
-    fn is(&self, party: &Party, effect: Effect) -> bool {
+    /// Returns whether `party` names this requester by its key or by a role. Everybody does not
+    /// count. For a `Deny`, the roles that it only may have count too.
+    fn is_named_by(&self, party: &Party, effect: Effect) -> bool {
         match party {
             Party::Everybody => false,
             // The id of a key has no colon, so it differs from the names of all people.
@@ -146,13 +149,23 @@ impl Requester<'_> {
     }
 }
 
-impl<'a> Ground<'a> {
-    const NONE: Self = Self(Truth::No, Reason::Default);
+impl<'a> Finding<'a> {
+    const NONE: Self = Self {
+        applies: Truth::No,
+        reason: Reason::Default,
+    };
 
-    fn add(&mut self, truth: Truth, reason: Reason<'a>) {
-        if truth > self.0 {
-            *self = Self(truth, reason);
+    /// Replaces this finding if the new one applies with more certainty. In a tie, the earlier
+    /// reason stays.
+    fn add(&mut self, applies: Truth, reason: Reason<'a>) {
+        if applies > self.applies {
+            *self = Self { applies, reason };
         }
+    }
+
+    /// Adds another finding, as [`Self::add`] does.
+    fn merge(&mut self, other: Self) {
+        self.add(other.applies, other.reason);
     }
 }
 
@@ -170,15 +183,18 @@ pub fn decide<'a>(query: &Query<'a>, requester: &Requester<'a>) -> Decision<'a> 
         path,
     };
 
-    let Ground(denied, why_denied) = evaluation.denial();
-    let Ground(mut allowed, mut reason) = evaluation.grant();
-    for limit in &requester.limits {
-        let Ground(is_within, _) = evaluation.of_policies(&[*limit], Effect::Allow);
-        if is_within < allowed {
-            allowed = is_within;
-            reason = Reason::Limit(limit.0);
+    let denial = evaluation.find_denial();
+    let grant = evaluation.find_grant();
+    let mut allowed = grant.applies;
+    let mut reason = grant.reason;
+    for &(name, policy) in &requester.limits {
+        let by_limit = evaluation.find_in_policies(&[(name, policy)], Effect::Allow);
+        if by_limit.applies < allowed {
+            allowed = by_limit.applies;
+            reason = Reason::Limit(name);
         }
     }
+    // This test must follow all matches, because any of them may have run out of steps.
     if evaluation.matching.is_exhausted() {
         return Decision {
             allowed: Truth::No,
@@ -186,35 +202,36 @@ pub fn decide<'a>(query: &Query<'a>, requester: &Requester<'a>) -> Decision<'a> 
             reason: Reason::TooCostly,
         };
     }
-    if denied == Truth::Yes || !denied < allowed {
-        allowed = !denied;
-        reason = why_denied;
+    // A certain `Deny` is the reason even if nothing allows the request. A possible one turns a
+    // certain grant into a possible one.
+    let not_denied = !denial.applies;
+    if denial.applies == Truth::Yes || not_denied < allowed {
+        allowed = not_denied;
+        reason = denial.reason;
     }
     Decision {
         allowed,
-        denied,
+        denied: denial.applies,
         reason,
     }
 }
 
 impl<'a> Evaluation<'a, '_> {
-    /// Returns whether any `Deny` applies.
-    fn denial(&self) -> Ground<'a> {
+    /// Looks for a `Deny` that applies, in the policies of the requester and of the bucket.
+    fn find_denial(&self) -> Finding<'a> {
         let requester = self.requester;
-        let mut ground = self.of_policies(&requester.policies, Effect::Deny);
-        for policies in [&requester.limits, &requester.other_policies] {
-            let Ground(truth, reason) = self.of_policies(policies, Effect::Deny);
-            ground.add(truth, reason);
-        }
+        let mut finding = self.find_in_policies(&requester.policies, Effect::Deny);
+        finding.merge(self.find_in_policies(&requester.limits, Effect::Deny));
+        finding.merge(self.find_in_policies(&requester.other_policies, Effect::Deny));
         if !requester.is_exempt {
-            let Ground(truth, reason) = self.of_bucket(Effect::Deny, true);
-            ground.add(truth, reason);
+            let includes_everybody = true;
+            finding.merge(self.find_in_bucket_policy(Effect::Deny, includes_everybody));
         }
-        ground
+        finding
     }
 
-    /// Returns whether anything allows the request.
-    fn grant(&self) -> Ground<'a> {
+    /// Looks for a statement or a setting that allows the request. Denials and limits are ignored.
+    fn find_grant(&self) -> Finding<'a> {
         let Query {
             action,
             bucket,
@@ -222,23 +239,25 @@ impl<'a> Evaluation<'a, '_> {
             ..
         } = *self.query;
         if self.requester.has_all_rights {
-            return Ground(Truth::Yes, Reason::AllRights);
+            return Finding {
+                applies: Truth::Yes,
+                reason: Reason::AllRights,
+            };
         }
         if self.requester.name.is_none() && !self.is_for_strangers() {
-            return Ground::NONE;
+            return Finding::NONE;
         }
 
-        let mut ground = self.of_policies(&self.requester.policies, Effect::Allow);
+        let mut finding = self.find_in_policies(&self.requester.policies, Effect::Allow);
         let block = bucket.access_block();
         let is_private = acl == Some(Acl::Private);
-        let Ground(truth, reason) =
-            self.of_bucket(Effect::Allow, !is_private && !block.ignore_policy);
-        ground.add(truth, reason);
+        let includes_everybody = !is_private && !block.ignore_policy;
+        finding.merge(self.find_in_bucket_policy(Effect::Allow, includes_everybody));
         // S3's `IgnorePublicAcls` suspends the public prefixes too.
         if action.is_reading() && !is_private && !block.ignore_acls {
-            ground.add(self.is_published(), Reason::Public);
+            finding.add(self.is_published(), Reason::Public);
         }
-        ground
+        finding
     }
 
     /// Returns whether the request is one that a client without a key can be allowed.
@@ -247,8 +266,8 @@ impl<'a> Evaluation<'a, '_> {
         // A site that the bucket gets later would serve the releases that it finds.
         let is_release =
             matches!(self.query.target, Target::Object(_, key) if key.starts_with(RELEASE_PREFIX));
-        let is_for_site = bucket.site.is_some() || is_release;
-        action.is_for_strangers() && (action.is_reading() || !is_for_site)
+        let writes_to_site = !action.is_reading() && (bucket.site.is_some() || is_release);
+        action.is_for_strangers() && !writes_to_site
     }
 
     /// Returns whether a public prefix or a public ACL allows a read.
@@ -258,8 +277,12 @@ impl<'a> Evaluation<'a, '_> {
             if bucket.has_public_prefix(prefix) {
                 return Truth::Yes;
             }
-            let has_part = bucket.public.iter().any(|it| it.starts_with(prefix));
-            Truth::from(has_part).min(Truth::Maybe)
+            let has_public_part = bucket.public.iter().any(|it| it.starts_with(prefix));
+            if has_public_part {
+                Truth::Maybe
+            } else {
+                Truth::No
+            }
         };
         match (self.query.action, self.query.target) {
             (Action::GetObjectVersion | Action::ListBucketVersions, _) => Truth::No,
@@ -270,40 +293,41 @@ impl<'a> Evaluation<'a, '_> {
             (_, Target::Listing(_, Some(prefix))) => {
                 (bucket.is_listable && bucket.has_public_prefix(prefix)).into()
             }
-            (_, Target::Listing(_, None)) => covers("").min(bucket.is_listable.into()),
-            (_, Target::Node | Target::Bucket(_)) => Truth::No,
+            (_, Target::Listing(_, None)) if bucket.is_listable => covers(""),
+            (_, Target::Listing(_, None) | Target::Node | Target::Bucket(_)) => Truth::No,
         }
     }
 
-    /// Returns whether a statement with that `effect` in one of `policies` applies.
-    fn of_policies(&self, policies: &[(&'a str, &'a Policy)], effect: Effect) -> Ground<'a> {
-        let mut ground = Ground::NONE;
+    /// Looks for a statement with that `effect` that applies, in any of the named `policies`.
+    fn find_in_policies(&self, policies: &[(&'a str, &'a Policy)], effect: Effect) -> Finding<'a> {
+        let mut finding = Finding::NONE;
         for &(name, policy) in policies {
             for statement in self.relevant(policy, effect) {
                 let reason = Reason::Statement(&statement.label, name);
-                ground.add(self.applies(statement), reason);
+                finding.add(self.applies(statement), reason);
             }
         }
-        ground
+        finding
     }
 
-    /// Returns whether a statement with that `effect` in the bucket's policy applies. One for
-    /// everybody counts only `with_everybody`.
-    fn of_bucket(&self, effect: Effect, with_everybody: bool) -> Ground<'a> {
-        let mut ground = Ground::NONE;
+    /// Looks for a statement with that `effect` that applies, in the bucket's policy. It must name
+    /// the requester, or name everybody if `includes_everybody` is true.
+    fn find_in_bucket_policy(&self, effect: Effect, includes_everybody: bool) -> Finding<'a> {
+        let mut finding = Finding::NONE;
         let Some(policy) = &self.query.bucket.policy else {
-            return ground;
+            return finding;
         };
         for statement in self.relevant(policy, effect) {
             let is_meant = |party: &Party| {
-                self.requester.is(party, effect) || (with_everybody && *party == Party::Everybody)
+                self.requester.is_named_by(party, effect)
+                    || (includes_everybody && *party == Party::Everybody)
             };
             if statement.parties.iter().any(is_meant) {
                 let reason = Reason::BucketPolicy(&statement.label);
-                ground.add(self.applies(statement), reason);
+                finding.add(self.applies(statement), reason);
             }
         }
-        ground
+        finding
     }
 
     /// Returns the statements of `policy` that have that `effect` on the action.
@@ -315,21 +339,7 @@ impl<'a> Evaluation<'a, '_> {
 
     /// Returns whether the resources and the conditions of a statement fit the request.
     fn applies(&self, statement: &Statement) -> Truth {
-        let patterns = statement.resources.iter();
-        let is_named = match self.query.target {
-            Target::Node => Truth::from(statement.covers_node != statement.excludes_resources),
-            Target::Folder(..) => {
-                Truth::any(patterns.map(|it| it.covers(&self.path, &self.matching)))
-            }
-            Target::Bucket(_) | Target::Listing(..) | Target::Object(..) => {
-                Truth::any(patterns.map(|it| it.matches(&self.path, &self.matching)))
-            }
-        };
-        let mut applies = if statement.excludes_resources {
-            !is_named
-        } else {
-            is_named
-        };
+        let mut applies = self.fits_resources(statement);
         for condition in &statement.conditions {
             if applies == Truth::No {
                 break;
@@ -337,6 +347,26 @@ impl<'a> Evaluation<'a, '_> {
             applies = applies.min(condition.holds(statement.effect, self.query, &self.matching));
         }
         applies
+    }
+
+    /// Returns whether the target is among the resources of a statement, or outside those of its
+    /// `NotResource`.
+    fn fits_resources(&self, statement: &Statement) -> Truth {
+        let patterns = statement.resources.iter();
+        let is_listed = match self.query.target {
+            Target::Node => return statement.covers_node.into(),
+            Target::Folder(..) => {
+                Truth::any(patterns.map(|it| it.covers(&self.path, &self.matching)))
+            }
+            Target::Bucket(_) | Target::Listing(..) | Target::Object(..) => {
+                Truth::any(patterns.map(|it| it.matches(&self.path, &self.matching)))
+            }
+        };
+        if statement.excludes_resources {
+            !is_listed
+        } else {
+            is_listed
+        }
     }
 }
 

@@ -35,6 +35,7 @@ struct WithoutRepeats;
 /// Parses the statements of a policy, in their order.
 pub(super) fn parse(text: &str) -> Result<Vec<Statement>, String> {
     let invalid = |error: serde_json::Error| format!("it is not valid JSON ({error})");
+    // This first parse only refuses repeated names, of which `Value` would keep the last.
     serde_json::from_str::<WithoutRepeats>(text).map_err(invalid)?;
     let document: Value = serde_json::from_str(text).map_err(invalid)?;
     check_elements(&document, &DOCUMENT_ELEMENTS)?;
@@ -58,7 +59,8 @@ pub(super) fn parse(text: &str) -> Result<Vec<Statement>, String> {
     Ok(statements)
 }
 
-/// Checks what only the policy of a bucket must have.
+/// Checks that a statement may be in the policy of `bucket`: it names a principal, allows only
+/// actions of S3, and has only resources that can be in that bucket.
 pub(super) fn check_fits_bucket(statement: &Statement, bucket: &str) -> Result<(), String> {
     if statement.parties.is_empty() {
         return Err("it needs a Principal".to_owned());
@@ -72,7 +74,8 @@ pub(super) fn check_fits_bucket(statement: &Statement, bucket: &str) -> Result<(
     for pattern in &statement.resources {
         let matching = Matching::new(&anybody);
         let in_bucket = pattern.covers(&format!("{bucket}/"), &matching);
-        if in_bucket.max(pattern.matches(bucket, &matching)) == Truth::No {
+        let is_bucket = pattern.matches(bucket, &matching);
+        if in_bucket == Truth::No && is_bucket == Truth::No {
             let (beginning, _) = pattern.beginning(&anybody);
             return Err(format!("the resource {beginning:?} is not in this bucket"));
         }
@@ -89,13 +92,15 @@ pub fn each(value: &Value) -> &[Value] {
     }
 }
 
+/// Parses one statement, which messages will call `label`.
 fn parse_statement(written: &Value, label: &str) -> Result<Statement, String> {
     check_elements(written, &STATEMENT_ELEMENTS)?;
     if written.get("Sid").is_some_and(|name| !name.is_string()) {
         return Err("its Sid must be a text".to_owned());
     }
-    let named_resources = either(written, "Resource")?;
-    let (patterns, is_negated) = either(written, "Action")?.ok_or("it needs an Action")?;
+    let named_resources = element_or_negation(written, "Resource")?;
+    let (patterns, is_negated) =
+        element_or_negation(written, "Action")?.ok_or("it needs an Action")?;
     let (effect, actions) = match written["Effect"].as_str() {
         Some("Allow") => (Effect::Allow, ActionSet::allowed_by(&patterns, is_negated)?),
         Some("Deny") => (Effect::Deny, ActionSet::denied_by(&patterns, is_negated)?),
@@ -111,6 +116,14 @@ fn parse_statement(written: &Value, label: &str) -> Result<Statement, String> {
     };
     let resources = arns.iter().map(|arn| parse_resource(arn));
 
+    // Only `*` names the node. A `NotResource` can deny what concerns the node, but never allow it.
+    let names_node = arns.contains(&"*");
+    let covers_node = if excludes_resources {
+        effect == Effect::Deny && !names_node
+    } else {
+        names_node
+    };
+
     Ok(Statement {
         label: label.to_owned(),
         effect,
@@ -121,11 +134,7 @@ fn parse_statement(written: &Value, label: &str) -> Result<Statement, String> {
         actions,
         resources: resources.collect::<Result<_, _>>()?,
         excludes_resources,
-        covers_node: if excludes_resources {
-            effect == Effect::Deny && !arns.contains(&"*")
-        } else {
-            arns.contains(&"*")
-        },
+        covers_node,
         conditions: match written.get("Condition") {
             Some(conditions) => parse_conditions(conditions)?,
             None => Vec::new(),
@@ -133,6 +142,7 @@ fn parse_statement(written: &Value, label: &str) -> Result<Statement, String> {
     })
 }
 
+/// Fails unless `value` is a JSON object whose names are all `known`.
 fn check_elements(value: &Value, known: &[&str]) -> Result<(), String> {
     let elements = value.as_object().ok_or("it is not a JSON object")?;
     match elements.keys().find(|name| !known.contains(&name.as_str())) {
@@ -141,8 +151,12 @@ fn check_elements(value: &Value, known: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Returns the texts of the element `name` or of its negation, and whether it is the negation.
-fn either<'a>(statement: &'a Value, name: &str) -> Result<Option<(Vec<&'a str>, bool)>, String> {
+/// Returns the texts of an element such as `Action`, or else those of its negation such as
+/// `NotAction`. The flag is true for the negation. Fails if the statement has both.
+fn element_or_negation<'a>(
+    statement: &'a Value,
+    name: &str,
+) -> Result<Option<(Vec<&'a str>, bool)>, String> {
     match (statement.get(name), statement.get(format!("Not{name}"))) {
         (Some(_), Some(_)) => Err(format!("it has both {name} and Not{name}")),
         (Some(value), None) => Ok(Some((texts(value)?, false))),
@@ -197,12 +211,17 @@ fn parse_parties(principal: &Value) -> Result<Vec<Party>, String> {
     Ok(parties)
 }
 
+/// Parses the `Condition` of a statement into one condition for each operator and key.
 fn parse_conditions(written: &Value) -> Result<Vec<Condition>, String> {
     const SHAPE: &str = r#"a Condition has the form {"OPERATOR": {"KEY": ["VALUE"]}}"#;
 
     let mut conditions = Vec::new();
     for (operator, tests) in written.as_object().ok_or(SHAPE)? {
-        for (key, values) in tests.as_object().filter(|it| !it.is_empty()).ok_or(SHAPE)? {
+        let tests = tests.as_object().ok_or(SHAPE)?;
+        if tests.is_empty() {
+            return Err(SHAPE.into());
+        }
+        for (key, values) in tests {
             let mut texts = Vec::new();
             for value in each(values) {
                 texts.push(match value {

@@ -46,6 +46,8 @@ fn name_of(party: &Party) -> String {
     }
 }
 
+/// Describes the actions and the resources of a statement, such as `s3:GetObject on photos/*`.
+/// `written` is the statement's JSON.
 fn terms_of(statement: &Statement, written: &Value) -> String {
     let listed = |name: &str| {
         let texts = each(&written[name]).iter().filter_map(Value::as_str);
@@ -69,6 +71,7 @@ fn terms_of(statement: &Statement, written: &Value) -> String {
     terms
 }
 
+/// Returns the longest text with which all resources of a statement begin.
 fn common_beginning(statement: &Statement) -> String {
     if statement.excludes_resources {
         return String::new();

@@ -58,7 +58,7 @@ impl<'a> Matching<'a> {
         self.steps.get() > MAX_STEPS
     }
 
-    /// Counts `steps`, and returns whether they may be taken.
+    /// Takes `steps` from the budget. Returns false if that has run out.
     fn spend(&self, steps: usize) -> bool {
         self.steps.set(self.steps.get().saturating_add(steps));
         !self.is_exhausted()
@@ -87,7 +87,8 @@ impl Pattern {
         })
     }
 
-    /// Returns whether the pattern matches `text`.
+    /// Returns whether the pattern matches `text`. A match is only [`Truth::Maybe`] if a variable
+    /// has no usable value.
     pub(super) fn matches(&self, text: &str, matching: &Matching<'_>) -> Truth {
         let (pieces, certainty) = self.resolve(matching.requester);
         Truth::from(matches(&pieces, text, matching)).min(certainty)
@@ -111,14 +112,17 @@ impl Pattern {
     /// Returns whether the pattern matches all, some or none of the texts that begin with `prefix`.
     pub(super) fn covers(&self, prefix: &str, matching: &Matching<'_>) -> Truth {
         let (pieces, certainty) = self.resolve(matching.requester);
+        // If the pattern matches the prefix, its final `*` also matches whatever follows.
         if pieces.last() == Some(&Piece::AnyText) && matches(&pieces, prefix, matching) {
             return certainty;
         }
 
+        // Otherwise it can at best match some texts. It does unless a piece contradicts the prefix,
+        // or the pattern ends before the prefix does.
         let mut rest = prefix;
         for piece in pieces.iter() {
-            let continues = matches!(piece, Piece::Text(literal) if literal.starts_with(rest));
-            if continues || rest.is_empty() || *piece == Piece::AnyText {
+            let extends_prefix = matches!(piece, Piece::Text(literal) if literal.starts_with(rest));
+            if extends_prefix || rest.is_empty() || *piece == Piece::AnyText {
                 return Truth::Maybe;
             }
             match skip(piece, rest) {
@@ -126,7 +130,11 @@ impl Pattern {
                 None => return Truth::No,
             }
         }
-        Truth::from(rest.is_empty()).min(Truth::Maybe)
+        if rest.is_empty() {
+            Truth::Maybe
+        } else {
+            Truth::No
+        }
     }
 
     /// Returns the text before the first wildcard, and whether there is one.
@@ -215,6 +223,8 @@ fn parse_variable(name: &str) -> Result<Piece, String> {
 fn matches(pieces: &[Piece], text: &str, matching: &Matching<'_>) -> bool {
     let mut next = 0;
     let mut rest = text;
+    // Where to resume after a mismatch: the piece after the last `*`, and the text that this `*`
+    // has left so far.
     let mut after_wildcard = None;
     while matching.spend(1) {
         let remainder = match pieces.get(next) {
@@ -247,6 +257,7 @@ fn matches(pieces: &[Piece], text: &str, matching: &Matching<'_>) -> bool {
 fn skip<'a>(piece: &Piece, text: &'a str) -> Option<&'a str> {
     match piece {
         Piece::Text(literal) => text.strip_prefix(literal.as_str()),
+        // This removes the first character, whichever it is.
         Piece::AnyCharacter => text.strip_prefix(|_: char| true),
         Piece::RestOfName => Some(text.trim_start_matches(|character| character != '/')),
         Piece::AnyText | Piece::Username | Piece::Claim(_) => None,
