@@ -140,8 +140,9 @@ impl Checkup<'_> {
         }
     }
 
+    /// Checks where a host name leads, and then judges its certificate in view of that route.
     async fn check_name(&self, subject: Subject, deadline: Instant) -> CheckedName {
-        let checking = self.in_turn(deadline, || dns::check(self, &subject));
+        let checking = self.run_limited(deadline, || dns::check(self, &subject));
         let (dns, route) = match checking.await {
             Some(outcome) => outcome,
             None => (out_of_time(), dns::Route::Unconfirmed),
@@ -166,7 +167,7 @@ impl Checkup<'_> {
             for (index, url) in settings.urls.iter().enumerate() {
                 checks.push(async move {
                     let checking =
-                        self.in_turn(deadline, || origin::check(self, record, name, index));
+                        self.run_limited(deadline, || origin::check(self, record, name, index));
                     CheckedOrigin {
                         site: record.name.clone(),
                         name: name.clone(),
@@ -179,8 +180,9 @@ impl Checkup<'_> {
         join_all(checks).await
     }
 
-    /// Starts a check when the node has room for it. Returns `None` unless it ends by `deadline`.
-    async fn in_turn<F: Future>(
+    /// Waits until fewer than [`MAX_RUNNING`] checks run, and then runs the one that `start`
+    /// returns. Returns `None` if it has not ended by `deadline`.
+    async fn run_limited<F: Future>(
         &self,
         deadline: Instant,
         start: impl FnOnce() -> F,

@@ -80,14 +80,13 @@ impl Sites {
             now: service.now(),
             refuse_own_key: None,
         };
-        let place = (&name, &*site);
         let mut explanation = Explanation {
             worker,
             site: &site,
             name: &name,
             url: &head.uri,
             headers: &head.headers,
-            checks: Checks::new(visitor, credentials, place, worker, &self.passwords),
+            checks: Checks::new(visitor, credentials, &name, &site, worker, &self.passwords),
             response,
         };
         self.explain_source(service, &mut explanation, &path)
@@ -230,9 +229,9 @@ impl Explanation<'_> {
     ) {
         let rules = &self.site.rules;
         let mut lines = Vec::new();
-        for (position, label, _) in rules.guarding(self.name, path) {
-            for restriction in describe_guard(&rules.0[position].settings) {
-                lines.push(format!("{restriction}, by {label}"));
+        for rule in rules.guarding(self.name, path) {
+            for restriction in describe_guard(&rules.0[rule.position].settings) {
+                lines.push(format!("{restriction}, by {}", rule.label));
             }
         }
         for password in release_passwords {

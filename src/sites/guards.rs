@@ -63,6 +63,8 @@ struct ExactPattern(String);
 impl Guard {
     /// Parses the restrictions of a rule of `site`. Returns `None` if it has none.
     pub(crate) fn of(rule: &SiteRule, site: &SiteSettings) -> Result<Option<Self>, SiteError> {
+        // This comes before the early return, so that `private_files` in a rule without a guard is
+        // an error, and is not silently ignored.
         let private_files = parse_private_files(rule, site)?;
         if !restricts_access(rule) && rule.rate.is_none() {
             return Ok(None);
@@ -83,7 +85,8 @@ impl Guard {
         }))
     }
 
-    /// Returns whether the verdict depends on the path, so that the path must be canonical.
+    /// Returns whether this guard has a signature or a login server. Their verdicts depend on the
+    /// path, which must therefore be canonical.
     fn judges_path(&self) -> bool {
         self.signed_by.is_some() || self.forward_auth.is_some()
     }
@@ -112,20 +115,26 @@ impl ExactPattern {
         decoded.is_ok_and(|path| matches_wildcards(&self.0, &path))
     }
 
-    /// Returns false only if no path can match both patterns.
+    /// Returns whether some path may match both patterns. It may return true although none does.
     fn may_overlap(&self, other: &Self) -> bool {
-        let one = self.0.split('*').next().unwrap_or_default();
-        let another = other.0.split('*').next().unwrap_or_default();
-        matches_wildcards(&self.0, another)
-            || matches_wildcards(&other.0, one)
-            || (self.0.contains('*') && another.starts_with(one))
-            || (other.0.contains('*') && one.starts_with(another))
+        self.may_match_start_of(other) || other.may_match_start_of(self)
+    }
+
+    /// Returns whether this pattern matches the text before the first `*` of `other`, or has
+    /// reached a `*` of its own within that text.
+    fn may_match_start_of(&self, other: &Self) -> bool {
+        let start = other.0.split('*').next().unwrap_or_default();
+        let reaches_wildcard = match self.0.split_once('*') {
+            Some((own_start, _)) => start.starts_with(own_start),
+            None => false,
+        };
+        reaches_wildcard || matches_wildcards(&self.0, start)
     }
 }
 
 /// Fails if a site has a signer or a login server that no rule names. Its owner would believe that
 /// something is protected.
-pub(crate) fn refuse_unused_judges(site: &SiteSettings) -> Result<(), SiteError> {
+pub(crate) fn refuse_unused_signers_and_logins(site: &SiteSettings) -> Result<(), SiteError> {
     for name in site.signers.keys() {
         let mut lists = site.rules.iter().filter_map(|rule| rule.signed_by.as_ref());
         if !lists.any(|names| names.contains(name)) {
@@ -136,8 +145,11 @@ pub(crate) fn refuse_unused_judges(site: &SiteSettings) -> Result<(), SiteError>
         }
     }
     for (name, origin) in &site.origins {
-        let mut asked = site.rules.iter().map(|rule| rule.forward_auth.as_ref());
-        if origin.check.is_some() && !asked.any(|asked| asked == Some(name)) {
+        let is_asked = site
+            .rules
+            .iter()
+            .any(|rule| rule.forward_auth.as_ref() == Some(name));
+        if origin.check.is_some() && !is_asked {
             let why = format!(r#"it protects nothing; give a rule forward_auth = "{name}""#);
             return Err(SiteError::new("check", why).within("origins", name));
         }
@@ -145,7 +157,8 @@ pub(crate) fn refuse_unused_judges(site: &SiteSettings) -> Result<(), SiteError>
     Ok(())
 }
 
-/// Parses the `private_files` setting of a rule.
+/// Returns the rule's path as a pattern if the rule has `private_files`. Fails if the rule does not
+/// identify its visitors, or serves no files of the bucket.
 fn parse_private_files(
     rule: &SiteRule,
     site: &SiteSettings,
@@ -167,6 +180,7 @@ fn parse_private_files(
     ExactPattern::new("private_files", &rule.path).map(Some)
 }
 
+/// Checks that the `signed_by` of a rule names at least one signer, and only those of `site`.
 fn check_signed_by(names: &[String], site: &SiteSettings) -> Result<(), SiteError> {
     if names.is_empty() {
         let why = "an empty list would let nobody in; name a key of [signers]";
@@ -183,6 +197,7 @@ fn check_signed_by(names: &[String], site: &SiteSettings) -> Result<(), SiteErro
     }
 }
 
+/// Checks that the `forward_auth` of a rule names an origin of `site` that has a `check`.
 fn check_forward_auth(name: &str, site: &SiteSettings) -> Result<(), SiteError> {
     let why = match site.origins.get(name) {
         Some(origin) if origin.check.is_some() => return Ok(()),

@@ -78,8 +78,9 @@ struct Routed<'a> {
 }
 
 impl Sites {
-    /// Returns the head whose live release also protects, with its passwords, the paths that the
-    /// site sends to an origin. It is empty if the site sends all paths there.
+    /// Returns the site's list of releases, for the passwords of the live release. These also
+    /// protect the paths that the site sends to an origin. The list is empty if the site uses no
+    /// releases.
     ///
     /// This ignores the settings of the bucket, because a setting that hides the release must not
     /// remove its passwords.

@@ -43,6 +43,16 @@ pub(crate) struct Rule {
     guard: Option<Guard>,
 }
 
+/// A guard that applies to a request, and the rule that has it.
+#[derive(Clone, Copy)]
+pub(crate) struct RuleGuard<'a> {
+    /// The index of the rule among all rules of the site.
+    pub(crate) position: usize,
+    /// How messages name the rule.
+    pub(crate) label: &'a str,
+    pub(crate) guard: &'a Guard,
+}
+
 /// What the rules say about a request.
 #[derive(Default)]
 pub(crate) struct Decision<'a> {
@@ -70,17 +80,21 @@ impl Rules {
             .filter(|rule| rule.is_for(name) && rule.glob.matches(path))
     }
 
-    /// Returns the guards that apply to a request for `path` under the host name `name`, each after
-    /// the position and the label of its rule. A guard applies if any spelling of the path matches.
+    /// Returns the guards that apply to a request for `path` under the host name `name`. A guard
+    /// applies if any spelling of the path matches.
     pub(crate) fn guarding<'a>(
         &'a self,
         name: &SiteName,
         path: &Spellings,
-    ) -> impl Iterator<Item = (usize, &'a str, &'a Guard)> {
+    ) -> impl Iterator<Item = RuleGuard<'a>> {
         self.0.iter().enumerate().filter_map(|(position, rule)| {
             let guard = rule.guard.as_ref()?;
             let applies = rule.is_for(name) && rule.glob.may_match(path);
-            applies.then_some((position, rule.label.as_str(), guard))
+            applies.then_some(RuleGuard {
+                position,
+                label: rule.label.as_str(),
+                guard,
+            })
         })
     }
 

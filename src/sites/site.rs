@@ -20,7 +20,9 @@ use gossip_cdn_server::transport::AddressRange;
 use gossip_cdn_service::sites::guarded::restricts_access;
 use gossip_cdn_service::sites::{SiteName, SiteRecord};
 
-use crate::guards::{Login, Signers, parse_logins, parse_signers, refuse_unused_judges};
+use crate::guards::{
+    Login, Signers, parse_logins, parse_signers, refuse_unused_signers_and_logins,
+};
 use crate::purge_requests::parse_purge_from;
 use crate::rules::{FILES, Rule, Rules};
 use crate::setting::{SiteError, parse_duration};
@@ -173,8 +175,8 @@ impl Site {
     }
 }
 
-/// Validates the settings of the site `name`, and returns it without its origins, and their
-/// settings.
+/// Validates the settings of the site `name`. Returns the site, whose `origins` are still empty,
+/// and the configurations from which the caller creates them.
 fn parse_settings(
     name: &str,
     settings: &SiteSettings,
@@ -198,7 +200,7 @@ fn parse_settings(
         copied_headers: logins.iter().flat_map(Login::copied_names).collect(),
         logins,
     };
-    refuse_unused_judges(settings)?;
+    refuse_unused_signers_and_logins(settings)?;
     Ok((site, origins))
 }
 

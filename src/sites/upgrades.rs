@@ -9,6 +9,7 @@ use crate::setting::SiteError;
 /// HTTP nor TLS.
 pub(crate) fn check_upgrades(rule: &SiteRule) -> Result<(), SiteError> {
     for protocol in rule.upgrades.iter().flatten() {
+        // A protocol and its version are tokens, as the names of headers are.
         let is_token = |text: &str| HeaderName::try_from(text).is_ok() && !text.contains('*');
         if !protocol.splitn(2, '/').all(is_token) {
             let why = format!("{protocol:?} is not the name of one protocol, such as \"derp\"");
@@ -29,7 +30,7 @@ pub(crate) fn check_upgrades(rule: &SiteRule) -> Result<(), SiteError> {
 fn carries_requests(protocol: &str) -> bool {
     let name = protocol.split(['/', '-']).next().unwrap_or_default();
     let name = name.to_ascii_lowercase();
-    ["h2", "h2c", "h3"].contains(&name.as_str())
-        || ["http", "https", "ssl", "tls", "tlsv"]
-            .contains(&name.trim_end_matches(|letter: char| !letter.is_ascii_alphabetic()))
+    let without_version = name.trim_end_matches(|letter: char| !letter.is_ascii_alphabetic());
+    matches!(name.as_str(), "h2" | "h2c" | "h3")
+        || matches!(without_version, "http" | "https" | "ssl" | "tls" | "tlsv")
 }

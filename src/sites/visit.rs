@@ -140,10 +140,17 @@ impl<F: Files> Visit<'_, F> {
             now: self.service.now(),
             refuse_own_key: Some(&refuse_own_key),
         };
+        // `Sites::receive` has put the credentials there, if the site has signers or login servers.
         let credentials = request.extensions_mut().remove().unwrap_or_default();
         let passwords = &self.sites.passwords;
-        let place = (self.name, &*site);
-        let mut checks = Checks::new(visitor, credentials, place, self.worker, passwords);
+        let mut checks = Checks::new(
+            visitor,
+            credentials,
+            self.name,
+            &site,
+            self.worker,
+            passwords,
+        );
 
         let mut decision = with_asked(request, &self.name.host, |asked| {
             site.rules.decide(self.name, &path, asked)

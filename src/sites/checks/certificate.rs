@@ -87,6 +87,7 @@ fn without_https(name: &str, route: Route) -> CheckResult {
         .with_remedy("for HTTPS, start the nodes with --acme or --tls-cert, or use a proxy")
 }
 
+/// Judges a certificate from a file, which is valid between `from` and `until`.
 fn judge_provided(from: WallTime, until: WallTime, now: WallTime) -> CheckResult {
     let renew = "renew the file of --tls-cert; the node reads it without a restart";
     if now >= until {
@@ -104,6 +105,8 @@ fn judge_provided(from: WallTime, until: WallTime, now: WallTime) -> CheckResult
     valid(until)
 }
 
+/// Judges a name whose certificates come by ACME. `until` is the expiry of the present one, if any,
+/// and `error` is why the last order has failed.
 fn judge_ordered(
     name: &str,
     until: Option<WallTime>,

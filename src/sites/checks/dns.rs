@@ -46,8 +46,10 @@ pub(super) async fn check(checkup: &Checkup<'_>, subject: &Subject) -> (CheckRes
         Ok(addresses) => addresses,
         Err(error) => return (unresolved(&error, domain, network), Route::Unconfirmed),
     };
-    let mut foreign = addresses.clone();
-    foreign.retain(|address| !is_of_node(*address, network));
+    let (of_nodes, foreign): (Vec<IpAddr>, Vec<IpAddr>) = addresses
+        .iter()
+        .copied()
+        .partition(|address| is_of_node(*address, network));
     if foreign.is_empty() {
         let detail = format!("leads to the nodes, at {}", listed(&addresses));
         let route = if addresses.iter().any(is_public) {
@@ -70,9 +72,8 @@ pub(super) async fn check(checkup: &Checkup<'_>, subject: &Subject) -> (CheckRes
         .take(MAX_CALLED)
         .map(async |address| (*address, visitor::identify(checkup, &host, *address).await));
     let answers = join_all(calls).await;
-    let has_node_address = foreign.len() < addresses.len();
     let all_have_https = answers.iter().all(|(_, it)| *it == Responder::NodeByHttps);
-    let route = if all_have_https && !has_node_address {
+    let route = if all_have_https && of_nodes.is_empty() {
         Route::ByHttps
     } else {
         Route::Unconfirmed
@@ -80,6 +81,7 @@ pub(super) async fn check(checkup: &Checkup<'_>, subject: &Subject) -> (CheckRes
     (judge(&answers, domain, network), route)
 }
 
+/// Describes a name whose lookup has failed.
 fn unresolved(error: &LookupError, domain: &str, network: &DnsResponse) -> CheckResult {
     match error {
         LookupError::Unresolved => {
@@ -112,10 +114,11 @@ fn judge(answers: &[(IpAddr, Responder)], domain: &str, network: &DnsResponse) -
 
     let confirmed = addresses_with(&[Responder::Node, Responder::NodeByHttps]);
     let mut doubtful = addresses_with(&[Responder::Nobody, Responder::Unclear]);
-    // A proxy may have both IPv4 and IPv6, while this node has only one of them.
-    doubtful.retain(|address| {
-        confirmed.is_empty() || confirmed.iter().any(|it| it.is_ipv4() == address.is_ipv4())
-    });
+    // A proxy may have both IPv4 and IPv6, while this node has only one of them. So once an address
+    // is confirmed, those of a family without any confirmed address are ignored.
+    if !confirmed.is_empty() {
+        doubtful.retain(|address| confirmed.iter().any(|it| it.is_ipv4() == address.is_ipv4()));
+    }
     if doubtful.is_empty() {
         let detail = format!("leads to the nodes, through {}", listed(&confirmed));
         return CheckResult::new(CheckState::Fine, detail);
@@ -137,7 +140,8 @@ fn judge(answers: &[(IpAddr, Responder)], domain: &str, network: &DnsResponse) -
     result
 }
 
-/// Returns whether silent addresses may still be right.
+/// Returns whether `addresses`, at which nobody has answered this node, may still lead visitors to
+/// a node.
 fn may_lead_to_node_unseen(addresses: &[IpAddr], network: &DnsResponse) -> bool {
     // They may be those of a node that is down.
     if network.nodes.iter().any(|node| node.addresses.is_empty()) {
@@ -146,7 +150,7 @@ fn may_lead_to_node_unseen(addresses: &[IpAddr], network: &DnsResponse) -> bool 
     let mut of_nodes = network.nodes.iter().flat_map(|node| &node.addresses);
     if addresses.iter().all(IpAddr::is_loopback) {
         // `/etc/hosts` often gives a machine's own name such an address, which visitors never see.
-        return !of_nodes.all(IpAddr::is_loopback);
+        return of_nodes.any(|address| !address.is_loopback());
     }
     // A router may forward only the connections that come from outside.
     addresses.iter().all(is_public) && !of_nodes.any(is_public)

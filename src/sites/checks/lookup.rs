@@ -45,7 +45,8 @@ impl Lookups {
             return Err(LookupError::Timeout);
         };
 
-        let mut addresses: Vec<IpAddr> = found.iter().flatten().map(SocketAddr::ip).collect();
+        let found = found.unwrap_or_default();
+        let mut addresses: Vec<IpAddr> = found.iter().map(SocketAddr::ip).collect();
         addresses.sort();
         addresses.dedup();
         if addresses.is_empty() {

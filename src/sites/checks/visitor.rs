@@ -21,7 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest response that can be the id of a node, in bytes.
 const MAX_ID: usize = 256;
 
-/// Who has answered. If several ports of one address answer, the last variant counts.
+/// Who has answered. If several ports of one address answer, the variant that is declared latest
+/// counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Responder {
     Nobody,
@@ -42,7 +43,8 @@ struct Port {
     is_https: bool,
 }
 
-/// Calls `address` under the name `host`, at all likely ports at once.
+/// Calls `address` under the name `host`, at all likely ports at once, and returns who has
+/// answered. An address that may be a metadata service is never called.
 pub(super) async fn identify(checkup: &Checkup<'_>, host: &str, address: IpAddr) -> Responder {
     if may_serve_metadata(address) {
         return Responder::Nobody;

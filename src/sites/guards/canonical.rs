@@ -38,6 +38,7 @@ pub(super) fn canonical(path_and_query: &str) -> Option<String> {
         if is_ambiguous(&decoded) {
             return None;
         }
+        // Such a segment is dropped. If it is the last one, the path ends in a slash.
         is_folder = decoded.is_empty() || decoded == ".";
         if !is_folder {
             result.push('/');
@@ -53,6 +54,7 @@ pub(super) fn canonical(path_and_query: &str) -> Option<String> {
 /// Returns whether servers read a decoded segment in different ways.
 fn is_ambiguous(segment: &str) -> bool {
     let is_separator = |letter: char| matches!(letter, '/' | '\\' | ';') || letter.is_control();
+    // Decoding it again makes it shorter only if it was encoded twice.
     let is_still_encoded = percent_decode_str(segment).count() != segment.len();
     segment == ".." || segment.contains(is_separator) || is_still_encoded
 }

@@ -100,10 +100,12 @@ pub struct Checks<'a> {
 }
 
 impl<'a> Checks<'a> {
+    /// Begins the checks of a request for the host name `name` of `site`.
     pub(crate) fn new(
         visitor: Visitor<'a>,
         credentials: Credentials,
-        (name, site): (&'a SiteName, &'a Site),
+        name: &'a SiteName,
+        site: &'a Site,
         worker: &'a Data<Worker>,
         passwords: &'a Passwords,
     ) -> Self {
@@ -160,6 +162,10 @@ impl<'a> Checks<'a> {
         Ok(())
     }
 
+    /// Does the work of [`Self::check`], one kind of guard after the other.
+    ///
+    /// The address, the rate and the password of a rule are checked once for each request.
+    /// Signatures and login servers judge a path, so they are checked for each `target`.
     async fn check_in_order(
         &mut self,
         path: &Spellings,
@@ -168,30 +174,35 @@ impl<'a> Checks<'a> {
     ) -> Result<(), Rejection> {
         let site = self.site;
         let rules = Vec::from_iter(site.rules.guarding(self.name, path));
-        let mut new_rules = rules.clone();
-        new_rules.retain(|(position, ..)| !self.checked_rules.contains(position));
-        for (position, _, guard) in &new_rules {
-            self.checked_rules.push(*position);
+        let mut new_rules = Vec::new();
+        for rule in &rules {
+            if self.checked_rules.contains(&rule.position) {
+                continue;
+            }
+            self.checked_rules.push(rule.position);
             self.is_guarded = true;
-            self.is_restricted |= guard.allow.is_some() || guard.judges_path();
+            self.is_restricted |= rule.guard.allow.is_some() || rule.guard.judges_path();
+            new_rules.push(*rule);
         }
 
         // Addresses come first, so that a visitor from a forbidden address cannot try a password,
         // or even learn that there is one.
-        for (_, label, guard) in &new_rules {
-            self.check_address(guard).map_err(|why| why.by(label))?;
+        for rule in &new_rules {
+            let verdict = self.check_address(rule.guard);
+            verdict.map_err(|why| why.by(rule.label))?;
         }
-        for (_, label, guard) in &new_rules {
-            self.check_rate(guard).map_err(|why| why.by(label))?;
+        for rule in &new_rules {
+            let verdict = self.check_rate(rule.guard);
+            verdict.map_err(|why| why.by(rule.label))?;
         }
-        for (_, label, guard) in &rules {
-            let verdict = self.check_signature(guard, target);
-            verdict.map_err(|why| why.by(label))?;
+        for rule in &rules {
+            let verdict = self.check_signature(rule.guard, target);
+            verdict.map_err(|why| why.by(rule.label))?;
         }
-        for (_, label, guard) in &new_rules {
-            if let Some(logins) = &guard.passwords {
+        for rule in &new_rules {
+            if let Some(logins) = &rule.guard.passwords {
                 let verdict = self.check_password(logins).await;
-                verdict.map_err(|why| why.by(label))?;
+                verdict.map_err(|why| why.by(rule.label))?;
             }
         }
         for password in release_passwords {
@@ -200,12 +211,13 @@ impl<'a> Checks<'a> {
                 verdict.map_err(|why| why.by("the release"))?;
             }
         }
-        for (_, label, guard) in &rules {
-            self.check_forward_auth(guard, target, label).await?;
+        for rule in &rules {
+            self.check_forward_auth(rule.guard, target, rule.label)
+                .await?;
         }
 
         if matches!(target, Target::Own) {
-            self.opens_private_file = rules.iter().any(|(.., guard)| self.is_opened_by(guard));
+            self.opens_private_file = rules.iter().any(|rule| self.is_opened_by(rule.guard));
         }
         Ok(())
     }
@@ -219,6 +231,8 @@ impl<'a> Checks<'a> {
         Ok(())
     }
 
+    /// Counts the request against the guard's rate limit, and fails if that is exceeded. A request
+    /// that is only explained does not count.
     fn check_rate(&self, guard: &Guard) -> Result<(), Refusal> {
         let is_real_request = self.visitor.refuse_own_key.is_some();
         match &guard.rate {
@@ -242,6 +256,8 @@ impl<'a> Checks<'a> {
         }
     }
 
+    /// Fails unless one of the guard's signers has signed a policy that covers `target`. Passes if
+    /// the guard names no signers.
     fn check_signature(&mut self, guard: &'a Guard, target: Target<'_>) -> Result<(), Refusal> {
         let Some(names) = &guard.signed_by else {
             return Ok(());
@@ -283,6 +299,9 @@ impl<'a> Checks<'a> {
         Ok(())
     }
 
+    /// Asks the guard's login server about `target`, if it names one, and fails unless that agrees.
+    /// The server is not asked about its own paths, nor twice about the same one. `label` names the
+    /// rule.
     async fn check_forward_auth(
         &mut self,
         guard: &Guard,
@@ -304,6 +323,8 @@ impl<'a> Checks<'a> {
             return Ok(());
         }
 
+        // The login server gets `Authorization`, unless that has a password of the site. So the
+        // header must not have an access key.
         if let Some(refuse_own_key) = self.visitor.refuse_own_key
             && !self.has_password
         {
@@ -315,12 +336,15 @@ impl<'a> Checks<'a> {
         Ok(())
     }
 
-    /// Returns the canonical path and the query of `target`, or `None` if it is an override.
+    /// Returns the canonical path and the query of `target`, for a signature or a login server to
+    /// judge, and notes that a path was judged. Fails if the path is ambiguous.
+    ///
+    /// Returns `None` for an override, which needs no verdict, because its header is removed.
     fn judged_uri(&mut self, target: Target<'_>) -> Result<Option<String>, Refusal> {
         let own = &self.visitor.request.uri;
         let uri = match target {
             Target::Override => return Ok(None),
-            // The source gets the request's path as it is now.
+            // The source gets the request's path as it is now, so that must be canonical already.
             Target::Own => {
                 let uri = with_query(own.path(), own.query());
                 canonical(&uri).filter(|canonical| *canonical == uri)
@@ -366,8 +390,9 @@ impl<'a> Checks<'a> {
         self.has_password
     }
 
-    /// Describes for the cache how the request goes to `origin`, after all checks. No header that
-    /// overrides its path is forwarded.
+    /// Describes for the cache how the request goes to `origin`. Call it after all checks, because
+    /// it includes the headers that login servers have set. The result forwards no header that
+    /// overrides the path.
     pub(crate) fn destination<'d>(
         &self,
         origin: &'d Arc<Origin>,

@@ -57,7 +57,8 @@ impl Credentials {
         }
         let mut parts = request.uri.clone().into_parts();
         parts.path_and_query = path.parse().ok();
-        // The guards refuse a path that is left as it was, and is not canonical.
+        // If the new path is no valid URI, the old one stays. The guards refuse it unless it is
+        // canonical.
         if parts.path_and_query.is_some()
             && let Ok(uri) = Uri::from_parts(parts)
         {
@@ -86,7 +87,7 @@ impl Site {
     /// Returns whether a guard judges `path`, or a login server may own it.
     pub(crate) fn needs_canonical_path(&self, name: &SiteName, path: &Spellings) -> bool {
         let mut guards = self.rules.guarding(name, path);
-        guards.any(|(_, _, guard)| guard.judges_path())
+        guards.any(|rule| rule.guard.judges_path())
             || self.logins.iter().any(|login| login.may_own(path))
     }
 }
@@ -146,7 +147,8 @@ fn take_cookies(headers: &mut HeaderMap, is_wanted: impl Fn(&str) -> bool) -> Ve
     taken
 }
 
-/// A page that was opened by a signed URL names that URL in the requests for its pictures.
+/// Removes the signature from the URL in `Referer`. A page that was opened by a signed URL names
+/// that URL in the requests for its pictures.
 fn remove_signature_from_referer(headers: &mut HeaderMap) {
     for referer in headers.remove(header::REFERER) {
         let cleaned = match Signature::in_url(&String::from_utf8_lossy(referer.as_bytes())) {

@@ -79,15 +79,16 @@ impl Checks<'_> {
         }
     }
 
-    /// Returns what changes in the visitor's headers for `login`, when it is asked about `uri` or
-    /// answers that itself.
+    /// Returns the changes to the visitor's headers in a request to `login`. They apply both when
+    /// it is asked about `uri`, and when it serves `uri` itself.
     pub(super) fn changes_for_login(&self, login: &Login, uri: &str) -> HeaderChanges {
         let mut changes = HeaderChanges {
             removes_overrides: true,
             removed: self.site.copied_headers.clone(),
             added: HeaderMap::new(),
         };
-        // That is no claim of an identity, but a credential which the server verifies.
+        // The login server gets the visitor's `Authorization`, even if that is among the copied
+        // headers. It is no claim of an identity, but a credential that the server verifies.
         changes.removed.retain(|name| name != "authorization");
 
         let visitor = &self.visitor;
@@ -101,6 +102,7 @@ impl Checks<'_> {
             }
         }
 
+        // The login server gets its own cookies back, which were taken out of the request.
         let others = Cookie::all_in(&visitor.request.headers);
         let own = self.credentials.cookies.iter();
         let own = own.filter(|cookie| login.owns_cookie(cookie.name()));

@@ -39,15 +39,17 @@ pub(crate) struct Login {
 pub(crate) fn parse_logins(site: &SiteSettings) -> Result<Vec<Login>, SiteError> {
     let mut logins = Vec::new();
     for (name, settings) in &site.origins {
-        let login = Login::of(name, settings, site, &logins);
-        logins.extend(login.map_err(|error| error.within("origins", name))?);
+        let parsed = Login::of(name, settings, site, &logins);
+        if let Some(login) = parsed.map_err(|error| error.within("origins", name))? {
+            logins.push(login);
+        }
     }
     Ok(logins)
 }
 
 impl Login {
-    /// Parses the origin `name` of `site`. Returns `None` if it is no login server. `earlier` are
-    /// those before it.
+    /// Parses the origin `name` of `site`. Returns `None` if it is no login server. Fails if its
+    /// own paths overlap those of an `earlier` login server.
     fn of(
         name: &str,
         settings: &OriginSettings,
@@ -55,7 +57,8 @@ impl Login {
         earlier: &[Self],
     ) -> Result<Option<Self>, SiteError> {
         let Some(check) = &settings.check else {
-            return refuse_settings_of_login(settings).map(|()| None);
+            refuse_settings_of_login(settings)?;
+            return Ok(None);
         };
         if canonical(check).is_none() || check.contains('#') || check.parse::<Uri>().is_err() {
             let why = "expected the path at which the server is asked, such as /oauth2/auth";
@@ -71,6 +74,7 @@ impl Login {
             }
             own_paths.push((Glob::new(text), pattern));
         }
+        // The names of cookies have the same syntax as those of headers.
         let is_name = |name: &String| HeaderName::try_from(name).is_ok();
         if !settings.own_cookies.iter().all(is_name) {
             let why = "expected the names of cookies, in which * stands for any text";

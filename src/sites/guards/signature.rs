@@ -73,6 +73,7 @@ pub(super) fn is_cookie(name: &str) -> bool {
     name.strip_prefix(COOKIE_PREFIX).and_then(field).is_some()
 }
 
+/// Returns the entry of [`FIELDS`] that equals `name`.
 fn field(name: &str) -> Option<&'static str> {
     FIELDS.into_iter().find(|field| *field == name)
 }
@@ -91,9 +92,11 @@ impl Signature {
                 None => others.push(pair),
             }
         }
+        if !signature.0.contains_key(KEY_PAIR_ID) {
+            return None;
+        }
         let rest = (!others.is_empty()).then(|| others.join("&"));
-        let is_signed = signature.0.contains_key(KEY_PAIR_ID);
-        is_signed.then(|| (signature, with_query(path, rest.as_deref())))
+        Some((signature, with_query(path, rest.as_deref())))
     }
 
     /// Returns the signature in `cookies`, if they have any part of one.
@@ -107,6 +110,7 @@ impl Signature {
         (!signature.0.is_empty()).then_some(signature)
     }
 
+    /// Sets a field to the percent-decoded `value`, unless it has a value already.
     fn add(&mut self, name: &'static str, value: &str) {
         let decoded = percent_decode_str(value).decode_utf8_lossy();
         self.0.entry(name).or_insert(decoded.into_owned());
@@ -121,8 +125,10 @@ impl Signature {
         request: &SignedRequest<'_>,
     ) -> Result<(), SignatureError> {
         let name = self.text(KEY_PAIR_ID)?;
-        let key = signers.get(name).filter(|_| allowed.contains(name));
-        let key = key.ok_or(SignatureError::UnknownSigner)?;
+        if !allowed.contains(name) {
+            return Err(SignatureError::UnknownSigner);
+        }
+        let key = signers.get(name).ok_or(SignatureError::UnknownSigner)?;
         let hash = match self.0.get(HASH_ALGORITHM).map(String::as_str) {
             None | Some("SHA1") => Hash::Sha1,
             Some("SHA256") => Hash::Sha256,
@@ -138,6 +144,7 @@ impl Signature {
             return policy::check_custom(&policy, request);
         }
 
+        // The request has no custom policy, so the signature must be that of a canned one.
         let expires = self.text(EXPIRES)?.parse();
         let expires = expires.map_err(|_| SignatureError::Malformed(EXPIRES))?;
         let policies = policy::canned(request, expires);

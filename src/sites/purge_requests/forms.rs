@@ -76,6 +76,8 @@ pub(super) fn extent_of(request: &HttpRequest) -> Result<Extent<'_>, Problem> {
         return Ok(Extent::Url(target));
     }
 
+    // A pattern without other operators than a final `.*` purges the whole folder in which it
+    // begins.
     let beginning = target.strip_suffix(".*").unwrap_or(target);
     match beginning.rfind('/') {
         Some(slash) if !beginning.contains(OPERATORS) => {

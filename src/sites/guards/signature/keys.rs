@@ -49,6 +49,8 @@ pub(crate) fn parse_signers(site: &SiteSettings) -> Result<Signers, SiteError> {
 }
 
 impl PublicKey {
+    /// Parses one RSA public key in PEM, whose lines may be indented. The error says what was
+    /// expected.
     fn parse(pem: &str) -> Result<Self, &'static str> {
         const EXPECTED: &str = "expected the text of one RSA key that begins with \
                                 -----BEGIN PUBLIC KEY-----, as `openssl pkey -pubout` prints it";
@@ -62,8 +64,10 @@ impl PublicKey {
         }
         let lines = Vec::from_iter(pem.lines().map(str::trim)).join("\n");
         let info = SubjectPublicKeyInfoDer::from_pem_slice(lines.as_bytes());
-        let key = rsa_key_in(&info.map_err(|_| EXPECTED)?);
-        let key = key.ok().flatten().ok_or(EXPECTED)?;
+        let info = info.map_err(|_| EXPECTED)?;
+        let Ok(Some(key)) = rsa_key_in(&info) else {
+            return Err(EXPECTED);
+        };
         match modulus_bits(&key) {
             Ok(2048..=8192) => Ok(Self(key)),
             Ok(_) => Err("the key must have 2,048 to 8,192 bits"),

@@ -72,7 +72,7 @@ pub(super) fn check_custom(json: &[u8], request: &SignedRequest<'_>) -> Result<(
     Ok(())
 }
 
-/// Fails from the second `expires` on, which is counted from 1970.
+/// Fails if `now` has reached `expires`, which is in seconds since 1970.
 pub(super) fn check_expiry(expires: u64, now: WallTime) -> Result<(), SignatureError> {
     if now >= time_of(expires) {
         return Err(SignatureError::Expired(time_of(expires)));
@@ -103,9 +103,11 @@ pub(super) fn canned(request: &SignedRequest<'_>, expires: u64) -> Vec<String> {
     policies
 }
 
-/// Decodes the escapes of spaces and of letters beyond ASCII. All others could change what a URL
-/// means.
+/// Returns a URL as a person would type it: with spaces and letters beyond ASCII decoded. All other
+/// escapes stay, because decoding them could change what the URL means.
 pub(super) fn as_typed(url: &str) -> String {
+    // Each `%` that must stay is first escaped as `%25`, so that decoding the whole URL restores
+    // it.
     let mut parts = url.split('%');
     let mut protected = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -32,7 +32,8 @@ pub(super) fn covers(resource: &str, request: &SignedRequest<'_>) -> bool {
     let (asked_path, asked_query) = split_query(request.canonical_path);
     let asked_query = as_typed(asked_query.unwrap_or_default());
     let covers_query = match query {
-        // Only an escaped separator makes a question mark a wildcard.
+        // Without the separator `\?`, a question mark in the query is no wildcard. So it is escaped
+        // on both sides.
         Some(query) if !resource.contains("\\?") => {
             let escape = |text: &str| text.replace('?', "%3F");
             matches(&escape(&as_typed(query)), &escape(&asked_query))
@@ -50,7 +51,8 @@ fn matches(pattern: &str, text: &str) -> bool {
     WildMatch::new(pattern).matches(text)
 }
 
-/// Decodes a path, except for the characters that a pattern would take for wildcards.
+/// Percent-decodes a path, but leaves `%`, `*` and `?` escaped, so that no pattern takes them for
+/// wildcards.
 fn decode(path: &str) -> String {
     let decoded = percent_decode_str(path).decode_utf8_lossy();
     let escapes = [('%', "%25"), ('*', "%2A"), ('?', "%3F")];
