@@ -62,8 +62,8 @@ pub fn most_bytes(request: &HttpRequest, limit: usize) -> usize {
 }
 
 impl Body {
-    /// Reads the rest of the body. The result holds `memory`, a permit for so many bytes. A longer
-    /// body fails with [`PayloadError::Overflow`].
+    /// Reads the rest of the body into memory. The returned bytes hold the permit `memory` until
+    /// they are dropped. A body that exceeds the permit fails with [`PayloadError::Overflow`].
     pub async fn buffer(&mut self, memory: Permit) -> Result<Bytes, PayloadError> {
         let mut bytes = Vec::new();
         while let Some(chunk) = self.next().await {
@@ -71,7 +71,7 @@ impl Body {
             if bytes.len() + chunk.len() > memory.amount() {
                 return Err(PayloadError::Overflow);
             }
-            // One allocation, so that growing never takes more than the permit.
+            // The first chunk allocates the whole permit, because a growing vector could exceed it.
             bytes.reserve_exact(memory.amount() - bytes.len());
             bytes.extend_from_slice(&chunk);
         }

@@ -94,6 +94,8 @@ impl Passwords {
         hash: &str,
         address: IpAddr,
     ) -> Result<CheckResult, Duration> {
+        // The guess is charged first, which bounds the length of the address's line. Only the first
+        // request in that line takes a place among the waiting ones.
         self.guesses.take(address)?;
         let _first_in_line = self.lines.join(Client::at(address)).await;
         let Ok(_waiting) = self.waiting.try_acquire() else {

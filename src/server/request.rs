@@ -136,6 +136,7 @@ impl Details {
     }
 }
 
+/// Calls `on_abandoned` if the request still has that callback and an `action`.
 impl Drop for Details {
     fn drop(&mut self) {
         if self.action.is_some()

@@ -417,8 +417,9 @@ impl Accepted {
         }
     }
 
-    /// Returns the result of a write that does not go to the socket now: a `100 Continue` that is
-    /// not due, or frames that are gathered.
+    /// Handles a write in place of the socket, and returns its result. HTTP/1 holds back or drops a
+    /// `100 Continue` that is not due, and HTTP/2 gathers its frames in the TLS buffer. Returns
+    /// `None` if the write must go to the socket.
     fn intercept_write(
         &mut self,
         context: &Context<'_>,
@@ -428,9 +429,17 @@ impl Accepted {
             let length = slices.iter().map(|slice| slice.len()).sum();
             return pipeline.interim.intercept(context, length);
         }
-        let gathered = self.stream.gather(slices);
-        self.has_gathered = !matches!(gathered, Ok(0));
-        self.has_gathered.then_some(Poll::Ready(gathered))
+        match self.stream.gather(slices) {
+            // The stream has no such buffer, or that is full.
+            Ok(0) => {
+                self.has_gathered = false;
+                None
+            }
+            result => {
+                self.has_gathered = true;
+                Some(Poll::Ready(result))
+            }
+        }
     }
 }
 
@@ -474,6 +483,7 @@ impl AsyncRead for Accepted {
                 ready!(read)?;
             }
             Version::Http2(frames) => {
+                // Send the frames that were gathered since the last read.
                 if std::mem::take(has_gathered)
                     && let Poll::Ready(flushed) = Pin::new(&mut *stream).poll_flush(context)
                 {
@@ -523,6 +533,7 @@ impl AsyncWrite for Accepted {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The next read sends the gathered frames, so only ask to be polled again.
         if self.has_gathered {
             context.waker().wake_by_ref();
             return Poll::Ready(Ok(()));

@@ -138,7 +138,8 @@ impl WriteQueue {
         }
     }
 
-    /// Waits until `claim` is granted to `place`. Returns the slot of a new upload.
+    /// Queues `claim` under the id of `place`, and waits until it is granted or refused. Returns
+    /// the slot if the claim is that of a new upload.
     async fn wait(
         &self,
         place: &Place,
@@ -148,11 +149,12 @@ impl WriteQueue {
         let entered = Instant::now();
         let mut grant = self.0.lock().add(place.id, claim, entered)?;
         loop {
+            // Pausing for as long as the claim has waited so far doubles that time in each round.
             let pause = entered.elapsed().clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             if let Ok(granted) = timeout(pause, &mut grant).await {
                 return granted.map_err(|_| Shed::Overload);
             }
-            let has_left = departure.has_begun();
+            let has_left = departure.is_half_closed();
             self.0.lock().check(place.id, has_left, Instant::now())?;
         }
     }
@@ -215,15 +217,17 @@ impl Ticket {
 }
 
 impl Admitted {
+    /// Returns whether the client has given up: it has closed its direction, and the upload has had
+    /// a long wait.
     fn is_abandoned(&self) -> bool {
-        self.has_waited.load(Ordering::Relaxed) && self.uploader.departure.has_begun()
+        self.has_waited.load(Ordering::Relaxed) && self.uploader.departure.is_half_closed()
     }
 }
 
 impl Drop for Admitted {
     fn drop(&mut self) {
         let is_abandoned = self.is_abandoned();
-        // The scheduler must find the slot free.
+        // Free the slot first, so that the scheduler can give it to the next upload.
         self.slot = None;
         let mut scheduler = self.queue.0.lock();
         scheduler.on_upload_ended(is_abandoned, Instant::now());

@@ -22,11 +22,13 @@ impl Lines {
         self.line_of(client).lock_owned().await
     }
 
+    /// Returns the line of `client`, and creates it if necessary.
     fn line_of(&self, client: Client) -> Arc<Line> {
         let mut lines = self.0.lock();
         if let Some(line) = lines.get(&client).and_then(Weak::upgrade) {
             return line;
         }
+        // Forget the lines in which no request is left.
         lines.retain(|_, line| line.strong_count() > 0);
         let line = Arc::default();
         lines.insert(client, Arc::downgrade(&line));

@@ -93,18 +93,26 @@ impl TrustedProxies {
         }
     }
 
-    /// Returns the address at which a request has begun, for a right that rests on that address
+    /// Returns the address at which a request has begun, for a right that depends on that address
     /// alone. Returns `None` if the apparent client may only have passed the request on: if it is a
-    /// trusted proxy, or if a forwarding header names somebody else before it.
+    /// trusted proxy, or if a forwarding header has an unreadable hop or another untrusted address.
     pub fn first_sender_of(&self, request: &RequestHead) -> Option<IpAddr> {
         let client = self.client_of(request);
+        if self.trusts(client) {
+            return None;
+        }
         let headers = &request.headers;
-        let mut named = hops(headers, header::X_FORWARDED_FOR.as_str())
+        let named = hops(headers, header::X_FORWARDED_FOR.as_str())
             .chain(hops(headers, "x-real-ip"))
             .map(parse_hop)
             .chain(hops(headers, header::FORWARDED.as_str()).map(forwarded_for));
-        let is_first = named.all(|hop| hop.is_some_and(|hop| hop == client || self.trusts(hop)));
-        (is_first && !self.trusts(client)).then_some(client)
+        for hop in named {
+            let address = hop?;
+            if address != client && !self.trusts(address) {
+                return None;
+            }
+        }
+        Some(client)
     }
 
     /// Finds the client in a chain of proxies. `hops` begins with the address nearest to this node,

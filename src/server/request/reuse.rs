@@ -91,12 +91,17 @@ pub fn on_header_replaced(response: &mut HttpResponse, name: &HeaderName) {
     }
 }
 
-/// Returns the offer for `response`, unless reuse is forbidden or its request was not invited.
+/// Removes and returns the offer for `response`. Returns `None` if the request was not invited, if
+/// reuse was forbidden, or if a rule has set a header that the source would overwrite.
 pub fn take(request: &HttpRequest, response: &HttpResponse) -> Option<ReuseOffer> {
-    let offer = request.extensions_mut().remove();
-    offer.filter(|_| !response.extensions().contains::<HasFixedHeader>())
+    let offer = request.extensions_mut().remove::<ReuseOffer>();
+    if response.extensions().contains::<HasFixedHeader>() {
+        return None;
+    }
+    offer
 }
 
+/// Applies `change` to the offer of a request, if that was invited and reuse was not forbidden.
 fn update(request: &HttpRequest, change: impl FnOnce(&mut ReuseOffer)) {
     if let Some(offer) = request.extensions_mut().get_mut() {
         change(offer);
@@ -116,7 +121,8 @@ impl Accounting {
         })
     }
 
-    /// Has the response to `request` counted in the same way.
+    /// Makes the metrics and the statistics count the response to `request` like the response from
+    /// which this was taken.
     pub fn apply(&self, request: &HttpRequest) {
         note(request, |details| {
             details.kind = self.kind;

@@ -43,8 +43,9 @@ impl Departure {
             .unwrap_or_default()
     }
 
-    /// Returns whether the client is known to have closed its direction.
-    pub(crate) fn has_begun(&self) -> bool {
+    /// Returns whether the client is known to have closed its direction, or the connection is
+    /// nearer to its end than that.
+    pub(crate) fn is_half_closed(&self) -> bool {
         let phase = self.0.as_ref().map(|phase| *phase.borrow());
         phase.is_some_and(|phase| phase >= Phase::HalfClosed)
     }

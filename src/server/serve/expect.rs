@@ -47,7 +47,7 @@ impl Continue {
         let mut is_first_poll = true;
         let body = stream::poll_fn(move |context| {
             if std::mem::take(&mut is_first_poll) {
-                interim.leave(State::Open);
+                interim.stop_withholding(State::Open);
             }
             payload.poll_next_unpin(context)
         });
@@ -59,11 +59,12 @@ impl Continue {
     /// Drops the interim response if it is still withheld, and returns whether it was. The
     /// connection must then close, because its client may or may not send the body.
     pub(super) fn cancel(&self) -> bool {
-        self.leave(State::Cancelled(LENGTH))
+        self.stop_withholding(State::Cancelled(LENGTH))
     }
 
-    /// Ends the state [`State::Withheld`]. Returns false in any other state.
-    fn leave(&self, next: State) -> bool {
+    /// Moves from [`State::Withheld`] to `next`, and wakes the connection if it waits to write. In
+    /// any other state, does nothing and returns false.
+    fn stop_withholding(&self, next: State) -> bool {
         if self.state.get() != State::Withheld {
             return false;
         }
@@ -74,8 +75,9 @@ impl Continue {
         true
     }
 
-    /// Returns the result of a write of `length` bytes that must not reach the socket, or `None` if
-    /// it may.
+    /// Handles a write of `length` bytes in place of the socket: it is pending while the interim
+    /// response is withheld, and pretends to write the bytes of a cancelled one. Returns `None` if
+    /// the write may go to the socket.
     pub(super) fn intercept(
         &self,
         context: &Context<'_>,

@@ -214,7 +214,9 @@ impl Pipeline {
         Turn(Rc::clone(self))
     }
 
-    /// Decides what becomes of the rest of the request's body, now that its `response` is known.
+    /// Makes `response` close the connection if no further request can follow it: if the client may
+    /// never send its body, if a requested upgrade was refused, or if the body is not worth
+    /// reading.
     fn on_response(&self, response: &mut ResponseHead, connection: &Connection) {
         if self.interim.cancel() {
             response.set_connection_type(ConnectionType::Close);
@@ -223,6 +225,7 @@ impl Pipeline {
         if is_diverted && response.status != StatusCode::SWITCHING_PROTOCOLS {
             response.set_connection_type(ConnectionType::Close);
         }
+        // A node that is too busy for a body does not spend its time on discarding all of it.
         let is_unread = self.position.get().is_in_body();
         if is_unread && response.status == StatusCode::SERVICE_UNAVAILABLE {
             response.set_connection_type(ConnectionType::Close);
@@ -273,7 +276,9 @@ where
 
     async move {
         let mut result = match call {
-            Some(call) => call.await.map(|response| dated(response.into())),
+            Some(call) => call
+                .await
+                .map(|response| with_simulated_date(response.into())),
             None => Err(long_targets::response()),
         };
         if let (Some(Turn(pipeline)), Some(connection)) = (&turn, &connection) {
@@ -295,7 +300,7 @@ where
 
 /// Adds the time of a simulated host to a response that has no `Date`. Otherwise actix-web adds
 /// that of the operating system.
-fn dated<B>(mut response: Response<B>) -> Response<B> {
+fn with_simulated_date<B>(mut response: Response<B>) -> Response<B> {
     if host::is_simulated() && !response.headers().contains_key(DATE) {
         let now = HttpDate::from(host::current().wall_time());
         if let Ok(date) = now.try_into_value() {

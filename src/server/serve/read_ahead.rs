@@ -94,7 +94,8 @@ impl ReadAhead {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.body.get() == BodyState::Shed(0) {
-            // Without an end of the stream, actix-web would wait forever for the last chunk.
+            // Give the client time to read the response, and then report the end of its stream.
+            // Otherwise actix-web would wait forever for the last chunk.
             let mut lingering = self.lingering.borrow_mut();
             let timer = lingering.get_or_insert_with(|| Box::pin(sleep(DISCONNECT_TIMEOUT)));
             return timer.as_mut().poll(context).map(Ok);
@@ -183,11 +184,14 @@ impl ReadAhead {
         }
     }
 
-    /// Stops reading soon, for good. The connection must be about to close.
+    /// Lets the connection read only [`MAX_DISCARDED`] more bytes in all. The connection must be
+    /// about to close.
     pub(super) fn shed_body(&self) {
         self.enter(BodyState::Shed(MAX_DISCARDED));
     }
 
+    /// Moves to `state`, and opens a new window. Does nothing once the body is shed, because that
+    /// is final.
     fn enter(&self, state: BodyState) {
         if !matches!(self.body.get(), BodyState::Shed(_)) {
             self.body.set(state);
@@ -211,7 +215,8 @@ pub(crate) struct HeldBody {
 }
 
 impl HeldBody {
-    /// Lets the connection continue, because the handler has taken everything that was read.
+    /// Lets the connection continue, because the handler has taken everything that was read. From
+    /// the first call on, the body counts as open.
     pub(crate) fn on_drained(&mut self) {
         if !self.is_open {
             self.is_open = true;

@@ -64,12 +64,14 @@ impl Limit {
         } = measurement;
         let further_places = u32::try_from(places - 1).unwrap_or(u32::MAX);
         let target = TARGET + TARGET_PER_PLACE * further_places;
+        // A shorter delay would make the estimate exceed `MAX_GROWTH` times the load.
         let delay = delay.max(target / MAX_GROWTH);
+        // The load at which this write would have taken the target time, in thousandths.
         let estimate = u128::from(load) * 1000 * target.as_micros() / delay.as_micros();
         let estimate = u64::try_from(estimate).unwrap_or(self.thousandths);
 
-        let all = self.places();
-        let average = (self.thousandths * (all - places) + estimate * places) / all;
+        let limit = self.places();
+        let average = (self.thousandths * (limit - places) + estimate * places) / limit;
         self.thousandths = average.max(FLOOR * 1000);
     }
 }

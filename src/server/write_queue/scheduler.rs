@@ -107,7 +107,7 @@ enum Work {
     Writing { since: Instant, load: u64 },
 }
 
-/// The order of waiting claims: the lowest goes first.
+/// The order of waiting claims: the lowest goes first. So every `Oldest` goes before any `Newest`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Priority {
     Oldest(ClaimId),
@@ -129,7 +129,7 @@ pub(super) struct Scheduler {
     last_change: Instant,
     /// When a write was last decided, or `arrived` reached [`BUSY_BYTES`].
     last_busy: Instant,
-    /// The bytes that holders of places have received since `arrived` last did.
+    /// The bytes that holders of places have received. It is reset when it reaches [`BUSY_BYTES`].
     arrived: u64,
     overloaded_until: Instant,
     refused: u64,
@@ -171,16 +171,19 @@ impl Lane {
         }
     }
 
-    /// Returns the priority of the lane's next claim. Without a slot, that can only be a block.
+    /// Returns the priority of the lane's next claim, or `None` if no claim can be granted. A new
+    /// upload can be granted only if `has_slot` returns true.
     fn next(&self, is_overloaded: bool, has_slot: impl FnOnce() -> bool) -> Option<Priority> {
         let block = self.blocks.first().copied().map(Priority::Oldest);
+        if self.turns.is_empty() || !has_slot() {
+            return block;
+        }
         let turn = if is_overloaded {
-            self.turns.last().map(|id| Priority::Newest(Reverse(*id)))
+            Priority::Newest(Reverse(*self.turns.last()?))
         } else {
-            self.turns.first().copied().map(Priority::Oldest)
+            Priority::Oldest(*self.turns.first()?)
         };
-        let turn = turn.filter(|_| has_slot());
-        block.into_iter().chain(turn).min()
+        Some(block.map_or(turn, |block| block.min(turn)))
     }
 }
 
@@ -238,7 +241,8 @@ impl Scheduler {
         Ok(receiver)
     }
 
-    /// Refuses a new upload that has waited too long, and any whose client `has_left`.
+    /// Decides whether the waiting claim `id` goes on waiting. Fails, and ends the claim, if its
+    /// client `has_left`, or if it is a new upload that has waited too long.
     pub(super) fn check(&mut self, id: ClaimId, has_left: bool, now: Instant) -> Result<(), Shed> {
         self.grant_places(now);
         let Some(&WaitingClaim { claim, since, .. }) = self.waiting.get(&id) else {
@@ -256,8 +260,9 @@ impl Scheduler {
             return Ok(());
         }
 
-        // The attempt makes the pool count the refusal.
-        let why = if self.slots.take(claim.client, 1).is_none() {
+        // Unlike `would_allow`, `take` makes the pool count a refusal. A slot is freed at once.
+        let has_slot = self.slots.take(claim.client, 1).is_some();
+        let why = if !has_slot {
             Shed::NoSlot
         } else if self.is_overloaded(now) || waited >= LONG_WAIT {
             self.refused += 1;
@@ -280,8 +285,8 @@ impl Scheduler {
         }
     }
 
-    /// Turns the places of a turn into those of its complete `block`. Returns false if the upload
-    /// has lost them.
+    /// Lets the granted claim `id` of a new upload hold the places of its complete `block` instead.
+    /// Returns false if the claim holds no places, so that the block must wait for them.
     pub(super) fn convert(&mut self, id: ClaimId, block: Claim, now: Instant) -> bool {
         let is_held = self.remove_granted(id).is_some();
         if is_held {
@@ -290,8 +295,9 @@ impl Scheduler {
         is_held
     }
 
-    /// Ends a claim. A block's write has been decided, and an upload that still waits has lost its
-    /// client.
+    /// Ends a claim, and gives its places to others. If its block was being written, the delay of
+    /// that write adjusts the limit. If it was still waiting after [`LONG_ENOUGH_TO_LEAVE`], its
+    /// client counts as having given up.
     pub(super) fn release(&mut self, id: ClaimId, now: Instant) {
         if let Some(waiting) = self.remove_waiting(id)
             && now - waiting.since >= LONG_ENOUGH_TO_LEAVE
@@ -346,6 +352,8 @@ impl Scheduler {
         self.on_overload(now);
     }
 
+    /// Makes the node count as overloaded for [`OVERLOAD_LASTS`] from `now`, and warns if it was
+    /// not before.
     fn on_overload(&mut self, now: Instant) {
         if !self.is_overloaded(now) {
             tracing::warn!(
@@ -371,7 +379,8 @@ impl Scheduler {
                 Purpose::Block => None,
             };
             self.insert_granted(id, claim, now);
-            // If the upload has just been cancelled, its release follows.
+            // Sending fails if the upload has just been cancelled. Its `release` then frees the
+            // places.
             drop(grant.send(slot));
         }
     }
@@ -404,8 +413,11 @@ impl Scheduler {
             let priority = lane.next(is_overloaded, || self.slots.would_allow(id.client, 1))?;
             Some((lane.held, priority))
         });
-        let (_, Priority::Oldest(id) | Priority::Newest(Reverse(id))) = candidates.min()?;
-        Some(id)
+        // The lane that holds the fewest places wins, and the priority breaks ties.
+        let (_, priority) = candidates.min()?;
+        match priority {
+            Priority::Oldest(id) | Priority::Newest(Reverse(id)) => Some(id),
+        }
     }
 
     fn insert_granted(&mut self, id: ClaimId, claim: Claim, now: Instant) {
