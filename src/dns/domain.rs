@@ -142,6 +142,8 @@ impl Domain {
             warnings: Vec::new(),
             names: HashMap::new(),
         };
+        // The SOA record comes first, and may be the default one. Adding a given one again does no
+        // harm.
         for record in [soa].into_iter().chain(records) {
             domain.add(record).map_err(|why| record.remark(why))?;
         }
@@ -164,7 +166,9 @@ impl Domain {
         Ok(domain)
     }
 
-    /// Returns the highest cut that applies to a name within the domain, if there is one.
+    /// Returns the delegation or the DNAME record that takes `name` out of the domain's own data,
+    /// if any. Of several, returns the one nearest to the apex. A delegation includes its own name,
+    /// and a DNAME record does not.
     pub(crate) fn cut_above(&self, name: &Name) -> Option<Cut<'_>> {
         for labels in self.apex.iter().len()..=name.iter().len() {
             let ancestor = name.trim_to(labels);
@@ -194,9 +198,11 @@ impl Domain {
         glue
     }
 
-    /// Returns a record by which a node can be told from another server of the domain. That is the
-    /// marker among the challenges, because the provider from which a zone file came has the same
-    /// SOA record. Without a marker, it is the SOA record.
+    /// Returns a record that a node serves for this domain, and another name server does not: the
+    /// marker among the ACME challenges.
+    ///
+    /// If the domain's records hide the marker, returns the SOA record. That proves less, because
+    /// the provider from which a zone file came has the same one.
     pub(crate) fn distinctive_record(&self) -> (Name, RData) {
         if let Some(name) = challenge_name(self.apex.to_ascii().trim_end_matches('.'))
             && self.cut_above(&name).is_none()
@@ -233,7 +239,8 @@ impl Domain {
 
         let kind = record.kind();
         let is_apex = record.name == self.apex;
-        if kind == SOA && !(is_apex && record.data == self.soa) {
+        let is_own_soa = is_apex && record.data == self.soa;
+        if kind == SOA && !is_own_soa {
             return Err("a domain has one SOA record, whose name is the domain itself");
         }
         if kind == NS && is_apex {
@@ -295,6 +302,7 @@ impl Domain {
                 }
                 None => {}
             }
+            // All records of one name and type are served with the lowest of their TTLs.
             let ttl = self.names[&record.name].ttls[&kind];
             if ttl != record.ttl {
                 warn(format!(
@@ -310,7 +318,8 @@ impl Domain {
         let Some(name) = self.steer(host, None) else {
             return;
         };
-        if !self.names[&name].is_steered || self.cut_above(&name).is_some() {
+        let leads_to_nodes = self.names[&name].is_steered && self.cut_above(&name).is_none();
+        if !leads_to_nodes {
             self.warnings.push(format!(
                 "the site at {host} has a fixed address or is delegated, so the name servers do \
                  not choose its nodes"

@@ -57,10 +57,14 @@ impl<'a> Lookup<'a> {
                 .answers
                 .iter()
                 .any(|record| record.name == name && record.record_type() == RecordType::CNAME);
-            match self.domain_of(&name) {
-                Some(next) if !wants_alias && !is_loop => domain = next,
-                Some(_) | None => break,
+            if wants_alias || is_loop {
+                break;
             }
+            // The resolver itself follows an alias that leaves our domains.
+            let Some(next) = self.domain_of(&name) else {
+                break;
+            };
+            domain = next;
         }
         ResponseCode::NoError
     }
@@ -79,16 +83,17 @@ impl<'a> Lookup<'a> {
             Some(Cut::Delegation(cut, entry)) => {
                 response.authorities = entry.records(&cut, RecordType::NS);
                 response.additionals = domain.glue(&response.authorities);
-                // The flag is about the first name, which may be an alias of ours.
+                // A referral is not authoritative. But the flag is about the queried name, so it
+                // stays set if one of our aliases has led here.
                 response.metadata.authoritative = !response.answers.is_empty();
                 return Step::Done(ResponseCode::NoError);
             }
-            Some(Cut::Dname(cut, entry)) => return substitute(name, &cut, entry, response),
+            Some(Cut::Dname(cut, entry)) => return answer_by_dname(name, &cut, entry, response),
             None => {}
         }
 
         let Some(entry) = domain.find(name) else {
-            return deny(domain, ResponseCode::NXDomain, response);
+            return negative_answer(domain, ResponseCode::NXDomain, response);
         };
         if let Some(alias) = entry.records(name, RecordType::CNAME).pop()
             && let RData::CNAME(CNAME(target)) = alias.data.clone()
@@ -101,7 +106,7 @@ impl<'a> Lookup<'a> {
             return Step::Done(ResponseCode::ServFail);
         };
         if records.is_empty() {
-            return deny(domain, ResponseCode::NoError, response);
+            return negative_answer(domain, ResponseCode::NoError, response);
         }
         response.additionals = domain.glue(&records);
         response.answers.extend(records);
@@ -178,7 +183,7 @@ impl<'a> Lookup<'a> {
 }
 
 /// Ends a negative answer. Its SOA record says for how long it may be cached (RFC 2308).
-fn deny(domain: &Domain, code: ResponseCode, response: &mut Message) -> Step {
+fn negative_answer(domain: &Domain, code: ResponseCode, response: &mut Message) -> Step {
     let soa = Record::from_rdata(domain.apex.clone(), SHORT_TTL, domain.soa.clone());
     response.authorities.push(soa);
     Step::Done(code)
@@ -186,7 +191,7 @@ fn deny(domain: &Domain, code: ResponseCode, response: &mut Message) -> Step {
 
 /// Answers for a name below the DNAME record of `owner`, with that record and the alias that it
 /// implies (RFC 6672 section 3.2).
-fn substitute(name: &Name, owner: &Name, entry: &Entry, response: &mut Message) -> Step {
+fn answer_by_dname(name: &Name, owner: &Name, entry: &Entry, response: &mut Message) -> Step {
     let dname = entry.records(owner, RecordType::DNAME).pop();
     let dname = dname.expect("the cut has a DNAME record");
     let suffix = dname_target(&dname.data).expect("the domain has checked its DNAME records");

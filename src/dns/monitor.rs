@@ -79,6 +79,8 @@ impl BuiltDomains {
         Arc::clone(&self.domains)
     }
 
+    /// Builds each domain, with the names of the sites and of the API. The declared names come
+    /// before the configured ones, because a name that is steered already keeps its nodes.
     fn build(&self) -> Vec<Domain> {
         let mut domains = Vec::new();
         for (name, settings) in &self.names.domains {
@@ -150,8 +152,11 @@ impl Dns {
         }
     }
 
-    /// Waits for the first snapshot, unless the node must first get its records from others. A
-    /// resolver would avoid a server for minutes after a SERVFAIL, and a late answer does no harm.
+    /// Waits for the first snapshot. Returns at once if the node must first get its records from
+    /// others.
+    ///
+    /// Queries wait meanwhile, because a late answer does no harm, while a resolver would avoid the
+    /// server for minutes after a SERVFAIL.
     pub(crate) async fn await_snapshot(&self, service: &Service) {
         while self.snapshot().is_none() && service.settings.joining.check(Duty::Clients).is_ok() {
             sleep(START_INTERVAL).await;
@@ -169,7 +174,8 @@ impl Dns {
                 continue;
             };
             let mut duration = PROBE_INTERVAL;
-            if nodes.is_empty() {
+            let is_first_round = nodes.is_empty();
+            if is_first_round {
                 duration = FIRST_ROUND;
                 // Even if no probe is answered, this node knows its own addresses.
                 let own = nodes.entry(service.id()).or_default();

@@ -89,17 +89,19 @@ fn apply_change(
     for (record, stored) in records.iter_mut().zip(&domain.records) {
         record.text.clone_from(stored);
     }
-    let mut removed = domain.records.clone();
+    let old_records = domain.records.clone();
     let mut warnings = Vec::new();
     if let Some(file) = &change.zone_file {
         records = read_file(file, &apex)?;
         if records.is_empty() {
             return Err("the zone file has no records".to_owned());
         }
-        let is_overridden = change.name_servers.is_some();
-        warnings = take_name_servers(&mut records, &apex, domain, is_overridden)?;
+        let has_ns_option = change.name_servers.is_some();
+        warnings = take_name_servers(&mut records, &apex, domain, has_ns_option)?;
         for record in &records {
-            warnings.extend(record.doubt.as_ref().map(|doubt| record.remark(doubt)));
+            if let Some(doubt) = &record.doubt {
+                warnings.push(record.remark(doubt));
+            }
         }
     }
     if records.len() + change.records.len() > MAX_RECORDS {
@@ -107,6 +109,7 @@ fn apply_change(
     }
 
     for text in &change.remove {
+        // The text is either a range of client addresses or a record.
         if domain.networks.remove(text).is_some() {
             continue;
         }
@@ -122,27 +125,33 @@ fn apply_change(
         records.push(added);
     }
     domain.networks.extend(change.networks.clone());
-    warnings.extend(Domain::with_records(name, domain, &records, sites)?.warnings);
+    // This validates the result, and so also ensures that there is a name server.
+    let checked = Domain::with_records(name, domain, &records, sites)?;
+    warnings.extend(checked.warnings);
 
     // The default SOA record is not stored, so that it goes on following the name servers.
     let soa = default_soa(&apex, &domain.name_servers[0])?;
     records.retain(|record| record.text != soa.text);
     domain.records = records.into_iter().map(|record| record.text).collect();
     let kept = HashSet::<&String>::from_iter(&domain.records);
-    removed.retain(|text| !kept.contains(text));
+    let removed = old_records
+        .into_iter()
+        .filter(|text| !kept.contains(text))
+        .collect();
     Ok(DomainChanged { removed, warnings })
 }
 
-/// Moves the NS records of the domain itself from the records of a file into `domain`.
+/// Removes the NS records of the domain itself from the `records` of a zone file. They become the
+/// name servers of `domain` only if it has none yet. Returns warnings for the operator.
 ///
 /// The export of a DNS provider names that provider's servers, to which resolvers would return. So
-/// a file never replaces other name servers. `is_overridden` says that the operator has chosen
-/// those in `domain` for this file. Returns warnings about the records that this leaves out.
+/// a file with other name servers than the domain's is refused, unless the operator has chosen them
+/// with `--ns` (`has_ns_option`).
 fn take_name_servers(
     records: &mut Vec<FixedRecord>,
     apex: &Name,
     domain: &mut DomainSettings,
-    is_overridden: bool,
+    has_ns_option: bool,
 ) -> Result<Vec<String>, String> {
     let is_own = |record: &mut FixedRecord| record.name == *apex && record.kind() == RecordType::NS;
     let own = Vec::from_iter(records.extract_if(.., is_own));
@@ -154,17 +163,19 @@ fn take_name_servers(
         };
         let server = server.to_lowercase().to_ascii();
         let server = server.trim_end_matches('.').to_owned();
-        if !is_overridden {
-            host_name(&server).map_err(|why| record.remark(&why))?;
-        } else if !domain.name_servers.contains(&server) {
-            warnings.push(record.remark(&format!("--ns replaces the name server {server}")));
+        if has_ns_option {
+            if !domain.name_servers.contains(&server) {
+                warnings.push(record.remark(&format!("--ns replaces the name server {server}")));
+            }
+            continue;
         }
+        host_name(&server).map_err(|why| record.remark(&why))?;
         if !servers.contains(&server) {
             servers.push(server);
         }
     }
 
-    if !is_overridden && let Some(first) = own.first() {
+    if !has_ns_option && let Some(first) = own.first() {
         if domain.name_servers.is_empty() {
             warnings.push(first.remark(&format!(
                 "the name servers are now {}; unless these are your nodes, name those with --ns",
@@ -191,6 +202,7 @@ pub fn zone_file_of(service: &Service, name: &str) -> Result<String, Error> {
     write_zone_file(name, domain).map_err(|why| unusable(name, &why))
 }
 
+/// Formats the settings of the domain `name` as a zone file, with the SOA and NS records first.
 fn write_zone_file(name: &str, domain: &DomainSettings) -> Result<String, String> {
     let apex = host_name(name)?;
     let mut records = read_records(&domain.records, &apex)?;

@@ -71,6 +71,7 @@ pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, Str
         let Some(mut record) = reader.read(entry).map_err(at_line)? else {
             continue;
         };
+        // In a file, this is valid syntax, and so is only a warning.
         record.doubt = refuse_unquoted_text(entry).err();
         for position in full_names_without_dot(entry, &reader.origin)? {
             let name = reader.absolute(&entry.words[position])?;
@@ -79,10 +80,12 @@ pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, Str
         records.push(record);
     }
 
+    // Such a name is doubtful if the file has no record for it, or if it has the domain twice.
     let apex = apex.to_ascii();
     let names = BTreeSet::from_iter(records.iter().map(|it| it.name.to_lowercase().to_ascii()));
     for (index, name) in doubtful {
         if !names.contains(&name) || name.ends_with(&format!("{apex}{apex}")) {
+            // The final dot of the name also ends the sentence.
             let doubt = format!("it has the name {name} Does that lack a final dot?");
             records[index].doubt = Some(doubt);
         }
@@ -102,6 +105,7 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
         if entry.words[0].starts_with('$') {
             return Err(usage.to_owned());
         }
+        // A single record is read as the form of a DNS provider would read it.
         for position in full_names_without_dot(entry, &reader.origin)? {
             entry.words[position].push('.');
         }
@@ -115,15 +119,17 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
     read().map_err(|why| format!("`{text}`: {why}"))
 }
 
-/// Returns the positions of the words that are relative names in a zone file, but full names in the
-/// forms of DNS providers: a target with a dot, and a name that ends with the domain. `origin` is
-/// the domain with its final dot.
+/// Returns the positions of the words in `entry` that look like full names, but lack the final dot:
+/// an owner that ends with the domain, and a name in the data that contains a dot. A zone file
+/// takes them for relative names, and the forms of DNS providers for full ones.
+///
+/// `origin` is the domain with its final dot.
 fn full_names_without_dot(entry: &ZoneEntry, origin: &str) -> Result<Vec<usize>, String> {
     let Fields {
         owner, kind, data, ..
     } = Fields::of(entry)?;
     let mut full_names = Vec::new();
-    if owner.is_some_and(|owner| repeats(owner, origin)) {
+    if owner.is_some_and(|owner| ends_with_domain(owner, origin)) {
         full_names.push(0);
     }
     for &position in name_positions(kind, data) {
@@ -137,7 +143,8 @@ fn full_names_without_dot(entry: &ZoneEntry, origin: &str) -> Result<Vec<usize>,
     Ok(full_names)
 }
 
-/// Refuses a record whose text a provider's form would keep whole, unlike a zone file.
+/// Fails if a record has a text without quotes, of which a zone file would drop the spaces, or the
+/// part after a semicolon. The form of a DNS provider would keep such a text whole.
 fn refuse_unquoted_text(entry: &ZoneEntry) -> Result<(), String> {
     let Fields { kind, data, .. } = Fields::of(entry)?;
     // Outside quotes, spaces are not part of a text, and a semicolon ends it.
@@ -224,6 +231,7 @@ impl<'a> Reader<'a> {
         Ok(None)
     }
 
+    /// Reads an entry that is a record, and remembers its owner and its TTL for the following ones.
     fn read_record(&mut self, entry: &ZoneEntry) -> Result<FixedRecord, String> {
         let fields = Fields::of(entry)?;
         if let Some(owner) = fields.owner {
@@ -269,6 +277,7 @@ impl<'a> Reader<'a> {
             } else if names.contains(&position) {
                 self.absolute(word)?
             } else if fields.kind == Rtype::SOA && position > 2 {
+                // The four times follow two names and the serial number.
                 seconds(word)?.to_string()
             } else if format_of(fields.kind) == Rtype::TXT && !word.contains('"') {
                 format!("\"{word}\"")
@@ -308,7 +317,7 @@ fn mask_escapes(name: &str) -> String {
 }
 
 /// Returns whether a relative name ends with the domain, whose name `apex` has a final dot.
-fn repeats(name: &str, apex: &str) -> bool {
+fn ends_with_domain(name: &str, apex: &str) -> bool {
     let name = format!(".{name}.").to_ascii_lowercase();
     name.ends_with(&format!(".{apex}"))
 }
@@ -320,7 +329,9 @@ fn shorten(name: &str, apex: &str) -> String {
         return "@".to_owned();
     }
     match name.strip_suffix(&format!(".{apex}")) {
-        Some(relative) if relative != "@" && !repeats(relative, apex) => relative.to_owned(),
+        Some(relative) if relative != "@" && !ends_with_domain(relative, apex) => {
+            relative.to_owned()
+        }
         Some(_) | None => name,
     }
 }

@@ -51,6 +51,7 @@ impl ZoneEntry {
             match character {
                 '\\' => {
                     let escaped = characters.next().ok_or("it ends with a backslash")?;
+                    // For any other character, `push_character` writes an escape of its own.
                     if is_printable(escaped) {
                         word.push('\\');
                     }
