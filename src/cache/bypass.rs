@@ -93,7 +93,8 @@ impl Request {
         Ok(self.pass_on(response?))
     }
 
-    /// Reads the whole of a small body.
+    /// Reads the whole of a small body into memory, and returns it as an upload of one chunk. Fails
+    /// if the client may take no more memory, or if the body breaks off.
     async fn buffer(&self, client: &HttpRequest, body: &mut Body) -> Result<Upload, CacheError> {
         let pools = &self.worker.service.pools;
         let memory = pools

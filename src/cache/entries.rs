@@ -348,10 +348,13 @@ impl Entries {
             self.hot.insert(*id, Hot::Chunk(bytes.clone()));
             self.in_memory(key)?
         };
-        let is_only_entry = matches!(&stored[..], [only] if only.body.id() == *id
+        let [only] = &stored[..] else {
+            return None;
+        };
+        let is_same_entry = only.body.id() == *id
             && only.head.received == entry.head.received
-            && only.number == entry.number);
-        is_only_entry.then_some(InlineBody {
+            && only.number == entry.number;
+        is_same_entry.then_some(InlineBody {
             key,
             item,
             id: *id,
@@ -372,15 +375,18 @@ impl Entries {
             return Some(bytes);
         }
         let item = self.disk.get_at_if_cached(body.key, body.item)?;
-        let bytes = item.slice(item.len().checked_sub(body.length)?..);
-        if self.is_admitted() {
+        // The body is at the end of the item.
+        let start = item.len().checked_sub(body.length)?;
+        let bytes = item.slice(start..);
+        if self.count_read_and_admit() {
             self.hot.insert(body.id, Hot::Chunk(bytes.clone()));
         }
         Some(bytes)
     }
 
-    /// Counts a read from the disk. Returns whether its result is to be kept in memory.
-    fn is_admitted(&self) -> bool {
+    /// Counts a read from the disk. Returns true for one in [`READS_PER_ADMISSION`], whose result
+    /// is then kept in memory.
+    fn count_read_and_admit(&self) -> bool {
         let reads = self.reads.fetch_add(1, Ordering::Relaxed);
         reads.is_multiple_of(READS_PER_ADMISSION)
     }
@@ -533,7 +539,7 @@ impl Entries {
         let _lock = self.lock_of(key).try_lock()?;
         let item = self.disk.get_if_cached(key)?;
         let variants = decode(item)?;
-        if self.is_admitted() {
+        if self.count_read_and_admit() {
             self.keep_in_memory(key, &variants);
         }
         Some(variants)

@@ -109,6 +109,7 @@ impl Fetch {
         let abandoned = async {
             requester.closed().await;
             flight.abandoned().await;
+            // A fetch in the background is never cancelled.
             if flight.is_in_background() {
                 pending::<()>().await;
             }
@@ -117,6 +118,7 @@ impl Fetch {
             result = Box::pin(self.run()) => result,
             () = abandoned => return,
         };
+        // If the request has gone, `send` gives the result back in an `Err`.
         if let Err(Ok(unclaimed)) = requester.send(result)
             && flight.is_in_background()
         {

@@ -89,7 +89,8 @@ impl Flight {
         self.result.borrow().clone()
     }
 
-    /// Waits until the fetch is slow, whether or not it gets a result before.
+    /// Sleeps until [`SLOW_AFTER`] has passed since the fetch began, even if it has a result by
+    /// then.
     pub(crate) async fn until_slow(&self) {
         sleep_until(self.slow_at).await;
     }

@@ -207,11 +207,12 @@ impl Request {
         }
     }
 
-    /// Completes when a fetch is slow or the origin is at its limit, if the `stored` entry may
-    /// answer in its place. Returns that entry, and moves the fetch to the background.
+    /// Decides when a request stops waiting for the fetch `flight`, which then goes on in the
+    /// background. Never completes if the request has to go on waiting.
     ///
-    /// Without such an entry, it fails at the limit if the sender has a stale response of its own,
-    /// and otherwise never completes.
+    /// Returns the `stored` entry once the fetch is slow or the origin is at its limit, if that
+    /// entry may replace an error and is complete. Otherwise, if the sender is a node with a stale
+    /// response of its own, fails once the origin is at its limit.
     async fn give_up_when_slow<'e>(
         &self,
         flight: &Flight,

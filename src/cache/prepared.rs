@@ -42,6 +42,8 @@ impl Request {
         if !storing::varies_only_by_coding(&entry.head.headers) || !entry.head.is_fresh(now) {
             return None;
         }
+        // The number is read before the test, so that a purge in between makes the response
+        // outdated.
         let purges = cache.purges.read().number();
         if self.is_purged(entry) {
             return None;

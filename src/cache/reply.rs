@@ -45,7 +45,7 @@ impl Request {
             None => slices.length,
         };
         // Without an end, the fill has failed, or the length of the body is unknown.
-        needed_from_disk.is_some_and(|end| self.has_start(slices, end))
+        needed_from_disk.is_some_and(|end| self.has_bytes_before(slices, end))
     }
 
     /// Returns whether the whole body of an entry is at this node, so that it needs no origin.
@@ -53,11 +53,13 @@ impl Request {
         let Body::Sliced(slices) = &entry.body else {
             return true;
         };
-        slices.length.is_some_and(|end| self.has_start(slices, end))
+        slices
+            .length
+            .is_some_and(|end| self.has_bytes_before(slices, end))
     }
 
     /// Returns whether the disk has the bytes of a body that lie before `end`.
-    fn has_start(&self, slices: &Slices, end: u64) -> bool {
+    fn has_bytes_before(&self, slices: &Slices, end: u64) -> bool {
         let gap = self.cache().entries.first_gap(slices.id, &(0..end));
         gap.is_none()
     }

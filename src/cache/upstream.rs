@@ -181,8 +181,8 @@ impl Request {
     }
 
     /// Sends this request to the origin with the client's body, which has `length` bytes if that is
-    /// known. Times out if it gets no turn in `lane`, or if the body pauses or has ended, and no
-    /// response arrives.
+    /// known. Times out if the origin's timeout passes without a further chunk of the body and
+    /// without a response. That includes the wait for a turn in `lane`.
     pub(crate) async fn upload(
         &self,
         lane: Lane,
@@ -249,6 +249,7 @@ impl Request {
             let sent = self.now();
             let mut answer = self.send(&request).await?;
             let upgraded = hyper::upgrade::on(&mut answer.response).await.ok();
+            // The origin may switch only to the protocol that it was offered.
             let offer = headers.get(header::UPGRADE).map(HeaderValue::as_bytes);
             let is_offered = |chosen: &http1::HeaderValue| {
                 offer.is_some_and(|offer| offer.eq_ignore_ascii_case(chosen.as_bytes()))

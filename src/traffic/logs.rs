@@ -122,13 +122,17 @@ impl Logs {
         self.settings.read().get(subject.name()?).cloned()
     }
 
-    /// Returns whether the bucket of the log of `subject` was removed since the settings were read.
+    /// Returns whether the log of `subject` has ended, because its bucket was removed or replaced
+    /// since the settings were read. Also returns true if the bucket cannot be read.
     pub(crate) fn has_ended(&self, service: &Service, subject: &Subject) -> bool {
         let name = subject.name().unwrap_or_default();
         let Some(incarnation) = self.buckets.read().get(name).copied() else {
             return false;
         };
-        !matches!(service.buckets.is_incarnation(name, incarnation), Ok(true))
+        match service.buckets.is_incarnation(name, incarnation) {
+            Ok(true) => false,
+            Ok(false) | Err(_) => true,
+        }
     }
 
     /// Adds a line to the newest batch of `subject`, or starts a new batch. Returns false if there
@@ -241,7 +245,8 @@ impl Traffic {
     /// Reads the settings of the access logs. Call it before the first request.
     pub fn refresh_logs(&self, service: &Service) {
         if let Ok(settings) = service.owner_settings() {
-            // In this order, an ended log is never without its incarnation.
+            // The logs are replaced first. Otherwise a request could find a log that has ended
+            // without its incarnation, and `has_ended` would return false.
             *self.logs.settings.write() = settings.access_logs;
             *self.logs.buckets.write() = settings.incarnations;
         }
@@ -322,6 +327,7 @@ impl Traffic {
     ) -> Result<(), Error> {
         let Batch { log, key, .. } = batch;
         let name = subject.name().unwrap_or_default();
+        // The key ends in `DAY/FILE`: see `new_file_key`.
         let day = key.rsplit('/').nth(1).unwrap_or_default();
         let room = service.room_for_log_file(name, log, day, key).await?;
 

@@ -37,7 +37,8 @@ const SILENCE: ClientTimeout = ClientTimeout {
 const BUFFER: usize = 8 << 10;
 
 /// Returns the protocol of the tunnel that a client asks for: a WebSocket, or the first of its
-/// offers that is among `allowed`. Returns `None` for an ordinary request. Fails if the request
+/// offers that is among `allowed`. Returns `None` for an ordinary request, which includes one for a
+/// WebSocket by another method than `GET`. Fails if the request asks for an allowed protocol, but
 /// cannot be followed by a tunnel.
 pub(crate) fn protocol_of(
     client: &HttpRequest,
@@ -93,6 +94,7 @@ impl Request {
         };
 
         let (response, upgraded) = self.upgrade(&headers, body).await?;
+        // If the origin has not agreed, its response is passed on, and ends the connection.
         let Some(upgraded) = upgraded else {
             if !self.method.is_safe() {
                 self.invalidate_after_write(&response.head).await;

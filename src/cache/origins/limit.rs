@@ -59,6 +59,8 @@ impl Limit {
     pub(crate) async fn take(&self, lane: Lane, client: Client) -> Result<Slot, CacheError> {
         let _waiting = self.waiting.take(client, 1).ok_or(CacheError::Overloaded)?;
         let taking = async {
+            // An upload first waits among the uploads, so that it holds none of the common slots
+            // meanwhile.
             let among_uploads = match lane {
                 Lane::Upload => Some(self.uploads.take(client).await),
                 Lane::Caching | Lane::Passthrough => None,
@@ -89,6 +91,7 @@ impl Slots {
         }
     }
 
+    /// Takes a free slot, or waits for one behind the earlier requests of `client`.
     async fn take(&self, client: Client) -> OwnedSemaphorePermit {
         // This overtakes nobody: the semaphore hands a released permit to its first waiter.
         if let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() {

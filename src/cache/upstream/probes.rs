@@ -44,6 +44,7 @@ pub enum ProbeError {
 }
 
 impl ProbeError {
+    /// Classifies the error of a request by its innermost cause.
     fn of(error: &hyper_util::client::legacy::Error) -> Self {
         let cause = innermost_cause(error);
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
@@ -62,7 +63,7 @@ impl ProbeError {
 /// Follows an error to its first cause.
 fn innermost_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     loop {
-        // `source` of an I/O error skips the error that it wraps.
+        // `source` of an I/O error skips the error that it wraps, so that one is asked for first.
         if let Some(wrapped) = error.downcast_ref().and_then(io::Error::get_ref) {
             error = wrapped;
         } else if let Some(source) = error.source() {

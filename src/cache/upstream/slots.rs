@@ -23,7 +23,8 @@ impl Request {
         Ok(Some(Rc::new(slot)))
     }
 
-    /// Completes as soon as requests wait for a slot of the origin. Without a limit, it never does.
+    /// Completes as soon as any request waits for a slot of the origin. Never completes if the
+    /// origin has no limit.
     pub(crate) async fn until_limit_exceeded(&self) {
         match &self.origin.limit {
             Some(limit) => limit.until_exceeded().await,
@@ -50,7 +51,9 @@ impl Request {
         let (mut sender, receiver) = oneshot::channel();
         actix_rt::spawn(Box::pin(async move {
             let _slot = slot;
-            let is_hopeless = async {
+            // The task gives up only after the caller has left, and then at the deadline or when
+            // the server is down.
+            let giving_up = async {
                 sender.closed().await;
                 tokio::select! {
                     biased;
@@ -61,7 +64,7 @@ impl Request {
             let response = tokio::select! {
                 biased;
                 response = response => response,
-                () = is_hopeless => return,
+                () = giving_up => return,
             };
             sender.send(response).ok();
         }));
