@@ -6,12 +6,13 @@ pub(crate) mod tunnel;
 
 use std::rc::Rc;
 
-use actix_web::http::{Version, header};
+use actix_web::http::{StatusCode, Version, header};
 use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use gossip_cdn_server::body::{Body, RefusedBody, most_bytes};
+use gossip_cdn_server::problem::Problem;
 
 use crate::origins::Lane;
 use crate::request::Request;
@@ -61,9 +62,10 @@ impl Request {
         );
         let length = forwarding::stated_length(client.headers());
         let upload = match length {
-            Some(1..=SMALL_BODY) => {
-                Some((Lane::Passthrough, self.buffer(client, &mut body).await?))
-            }
+            Some(1..=SMALL_BODY) => match self.buffer(client, &mut body).await {
+                Ok(upload) => Some((Lane::Passthrough, upload)),
+                Err(problem) => return Ok(HttpResponse::from_error(problem)),
+            },
             Some(_) | None => {
                 let upload = body_to_upload(client, &mut body).await;
                 upload.map(|upload| (Lane::Upload, upload))
@@ -95,12 +97,18 @@ impl Request {
 
     /// Reads the whole of a small body into memory, and returns it as an upload of one chunk. Fails
     /// if the client may take no more memory, or if the body breaks off.
-    async fn buffer(&self, client: &HttpRequest, body: &mut Body) -> Result<Upload, CacheError> {
+    async fn buffer(&self, client: &HttpRequest, body: &mut Body) -> Result<Upload, Problem> {
         let pools = &self.worker.service.pools;
         let memory = pools
             .admit_body(self.pool_client(), most_bytes(client, usize::MAX))
-            .map_err(|_| CacheError::Busy)?;
-        let bytes = body.buffer(memory).await.map_err(|_| CacheError::Closed)?;
+            .map_err(|_| {
+                let why = "Too many request bodies are arriving at once. Try again later.";
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", why).header("Retry-After", 1)
+            })?;
+        let bytes = body.buffer(memory).await.map_err(|_| {
+            let why = "The request body ended early or arrived too slowly; nothing was passed on.";
+            Problem::new(StatusCode::BAD_REQUEST, "body-cut", why)
+        })?;
         Ok(stream::iter([Ok(bytes)]).boxed_local())
     }
 

@@ -88,7 +88,10 @@ impl Request {
             if let Some(length) = forwarding::stated_length(client.headers()) {
                 headers.insert(header::CONTENT_LENGTH, length.into());
             }
-            let body = self.body_before_tunnel(client, incoming).await?;
+            let body = match self.body_before_tunnel(client, incoming).await {
+                Ok(body) => body,
+                Err(problem) => return Ok(HttpResponse::from_error(problem)),
+            };
             let from_client = Body::after_request(client, SILENCE).ok_or(CacheError::Closed)?;
             (body, from_client)
         };
@@ -128,7 +131,7 @@ impl Request {
         &self,
         client: &HttpRequest,
         incoming: Payload,
-    ) -> Result<Option<Upload>, CacheError> {
+    ) -> Result<Option<Upload>, Problem> {
         if !has_body(client) {
             return Ok(None);
         }

@@ -309,3 +309,19 @@ fn a_client_that_resets_its_connection_ends_its_fetch_but_not_the_effect_of_its_
         get(&node, "/a").text() == "1"
     });
 }
+
+#[test]
+fn a_body_that_stalls_is_the_fault_of_the_client_and_not_of_the_origin() {
+    let _world = virtual_time();
+    let origin = Origin::start(|seen, wire| wire.file(seen, FRESH, "\"1\"", b"thanks"));
+    let node = origin.node();
+    let mut stream = TcpStream::connect(node.server.authority()).unwrap();
+    stream.set_read_timeout(Some(PATIENCE * 10)).unwrap();
+    let request = format!("POST /form HTTP/1.1\r\nhost: {NAME}\r\ncontent-length: 10\r\n\r\nhalf");
+    stream.write_all(request.as_bytes()).unwrap();
+
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).unwrap();
+    assert_eq!(str::from_utf8(&status).unwrap(), "HTTP/1.1 400");
+    assert!(origin.seen().is_empty());
+}
