@@ -409,6 +409,7 @@ impl Ledger {
 
     /// Adds a new key, unless there are too many unexpired keys or revocations.
     fn issue(&mut self, key: IssuedKey, now: WallTime) -> Result<(), LedgerError> {
+        // A rotated key counts too. Its entry must stay, or a merge could undo the rotation.
         let unexpired_keys = self.entries().filter(|entry| entry.key.until > now).count();
         let revocations = self.unexpired_revocations(now).count();
         if unexpired_keys >= MAX_CURRENT || revocations >= MAX_REVOKED_TO_ISSUE {

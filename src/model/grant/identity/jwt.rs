@@ -63,10 +63,10 @@ struct Jwk {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
     /// It is no JSON Web Token, or it lacks `sub` or `exp`.
-    #[error("is not a JSON Web Token with a subject and an expiry time")]
+    #[error("is too long, or not a JSON Web Token with a subject and an expiry time")]
     Malformed,
     /// It is unsigned, has another algorithm, or requires an extension (`crit`).
-    #[error("is not signed with RS256, ES256 or EdDSA")]
+    #[error("is not signed with RS256, ES256 or EdDSA, or requires an extension")]
     Algorithm,
     /// No key of the provider has signed it.
     #[error("was not signed by its provider")]
