@@ -67,9 +67,9 @@ pub struct PutArgs {
     /// With --to: only list what would be uploaded, replaced and deleted
     #[arg(long, requires = "to")]
     dry_run: bool,
-    /// Do not ask before --delete deletes files. The command asks only if standard input is a
-    /// terminal
-    #[arg(long, requires = "delete")]
+    /// With --to: do not ask before files are replaced or deleted. The command asks only if
+    /// standard input is a terminal
+    #[arg(long, requires = "to")]
     yes: bool,
     /// With --to: send no thumbnails with pictures. Every node stores every thumbnail, at up to 23
     /// KB each

@@ -9,6 +9,8 @@
 //! 4. The first error stops the command. Running it again uploads the remaining files.
 //! 5. `--delete` deletes only what was seen to be absent here. So it keeps the files at and below a
 //!    skipped path.
+//! 6. Somebody else may have stored a file under the same name. So the command names the files that
+//!    it will replace, and asks first on a terminal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +18,11 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_client::get::partial::hash_of;
 use gossip_cdn_client::get::{describe, holds};
 use gossip_cdn_client::publish::is_hidden_name;
+use gossip_cdn_platform::process;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_schema::buckets::{BucketResponse, ObjectResponse};
 use gossip_cdn_schema::keys::escaped;
+use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::is_page;
 use indicatif::ProgressBar;
 use serde_json::json;
@@ -37,6 +41,18 @@ use crate::site::checks::{self, Detail};
 
 /// The files that the bucket already has, by their relative paths in the folder.
 type StoredFiles = BTreeMap<String, ObjectResponse>;
+
+/// How many of the files that it replaces the command names.
+const MAX_NAMED: usize = 20;
+
+/// How the sources differ from the files that the bucket has.
+#[derive(Default)]
+struct Changes<'a> {
+    /// The sources to send.
+    uploads: Vec<&'a UploadSource>,
+    /// The relative paths at which the bucket has other content.
+    replaced: BTreeSet<&'a str>,
+}
 
 /// One run of `put --to`.
 pub(super) struct FolderUpload<'a> {
@@ -77,7 +93,21 @@ impl FolderUpload<'_> {
         check_not_site(&bucket)?;
         let deletion = self.prepare_deletion(&paths).await?;
 
-        let uploaded = self.upload_changed_files(&paths).await?;
+        // A key that may only upload cannot list the bucket.
+        let stored = self
+            .list_stored_files(&paths)
+            .await
+            .unwrap_or_else(|error| {
+                screen.note(&format!(
+                    "sending all files, because the bucket could not be listed: {error}"
+                ));
+                StoredFiles::new()
+            });
+        let changes = self.compare(&stored).await;
+        self.confirm_replacing(&changes.replaced)?;
+        self.upload_all(&changes.uploads).await?;
+
+        let uploaded = changes.uploads.len();
         let unchanged = paths.len() - uploaded;
         let mut summary = format!("{uploaded} uploaded, {unchanged} unchanged");
         let mut deleted = 0;
@@ -88,6 +118,12 @@ impl FolderUpload<'_> {
         screen.note(&summary);
 
         let folder = self.key_ref("");
+        if !changes.replaced.is_empty() {
+            screen.note(&printable(&format!(
+                "replaced {}; `gossip-cdn trash ls {folder}` shows what can be brought back",
+                counted(changes.replaced.len(), "file")
+            )));
+        }
         if self.options.is_public && !bucket.is_public(&folder.key) {
             bucket = bucket::configure(screen, client, &folder, Some(true), None).await?;
         }
@@ -100,6 +136,7 @@ impl FolderUpload<'_> {
         let json = json!({
             "url": url,
             "uploaded": uploaded,
+            "replaced": changes.replaced.len(),
             "unchanged": unchanged,
             "deleted": deleted,
         });
@@ -167,19 +204,15 @@ impl FolderUpload<'_> {
             Err(error) => return Err(error),
         }
 
-        let mut uploads = 0;
-        for source in &self.sources {
-            if self.may_skip_files() && is_unchanged(client, source, &stored).await {
-                continue;
-            }
-            let path = source.relative_path.as_deref().unwrap_or_default();
-            let action = if stored.contains_key(path) {
+        let changes = self.compare(&stored).await;
+        for source in &changes.uploads {
+            let path = path_in_folder(source);
+            let action = if changes.replaced.contains(path) {
                 "replace"
             } else {
                 "upload"
             };
             print_action(screen, action, &self.key_ref(path))?;
-            uploads += 1;
         }
         if let Some(deletion) = deletion {
             deletion
@@ -187,6 +220,7 @@ impl FolderUpload<'_> {
                 .await?;
         }
 
+        let uploads = changes.uploads.len();
         let unchanged = paths.len() - uploads;
         let mut summary = format!("{uploads} would be uploaded, {unchanged} unchanged");
         if self.options.is_public {
@@ -194,12 +228,6 @@ impl FolderUpload<'_> {
         }
         screen.note(&summary);
         Ok(Tally::default())
-    }
-
-    /// Returns whether unchanged files may be skipped. With `--copies` they may not, because only
-    /// an upload reports the number of copies.
-    fn may_skip_files(&self) -> bool {
-        self.options.copies.is_none()
     }
 
     /// Returns the relative paths of all sources. Fails if a source has none, or if two have the
@@ -245,67 +273,83 @@ impl FolderUpload<'_> {
         Ok(stored)
     }
 
-    /// Uploads the files that differ from those in the bucket, with one progress bar for all of
-    /// them, and returns their number.
-    async fn upload_changed_files(&self, paths: &BTreeSet<&str>) -> Result<usize, CommandError> {
-        let mut stored = StoredFiles::new();
-        if self.may_skip_files() {
-            match self.list_stored_files(paths).await {
-                Ok(files) => stored = files,
-                Err(error) => self.screen.note(&format!(
-                    "sending all files, because the bucket could not be listed: {error}"
-                )),
+    /// Compares the sources with the files that the bucket has.
+    async fn compare(&self, stored: &StoredFiles) -> Changes<'_> {
+        let mut comparisons = stream::iter(&self.sources)
+            .map(|source| async move { (source, is_unchanged(self.client, source, stored).await) })
+            .buffered(CONCURRENT_UPLOADS);
+        let mut changes = Changes::default();
+        while let Some((source, is_unchanged)) = comparisons.next().await {
+            if !is_unchanged && stored.contains_key(path_in_folder(source)) {
+                changes.replaced.insert(path_in_folder(source));
+            }
+            // Only an upload reports the number of copies.
+            if !is_unchanged || self.options.copies.is_some() {
+                changes.uploads.push(source);
             }
         }
+        changes
+    }
 
-        let total_size = self.sources.iter().filter_map(|source| source.size).sum();
+    /// Names the files that get other content. On a terminal, asks whether to replace them, and
+    /// fails if the user declines.
+    fn confirm_replacing(&self, paths: &BTreeSet<&str>) -> Result<(), CommandError> {
+        if paths.is_empty() {
+            return Ok(());
+        }
+        for path in paths.iter().take(MAX_NAMED) {
+            let file = self.key_ref(path);
+            self.screen
+                .note(&printable(&format!("{file} exists with other content")));
+        }
+        let question = format!("Replace {}?", counted(paths.len(), "file"));
+        let must_ask = self.consent == Consent::Ask && process::is_input_terminal();
+        if must_ask && !self.screen.confirm(&question) {
+            return Err(CommandError::Usage(
+                "nothing was changed; to keep both, rename your files or choose another folder"
+                    .into(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Uploads the sources concurrently, with one progress bar for all of them.
+    async fn upload_all(&self, sources: &[&UploadSource]) -> Result<(), CommandError> {
+        let total_size = sources.iter().filter_map(|source| source.size).sum();
         let bar = self.screen.bar("all files", Some(total_size));
-        let result = self.upload_pages_last(&stored, &bar).await;
+        let result = self.upload_pages_last(sources, &bar).await;
         bar.finish_and_clear();
         result
     }
 
-    /// Uploads the changed files concurrently, and returns their number. HTML pages are sent only
-    /// after all other files, so that no page refers to a file that is not there yet.
+    /// Sends HTML pages only after all other files, so that no page refers to a file that is not
+    /// there yet.
     async fn upload_pages_last(
         &self,
-        stored: &StoredFiles,
+        sources: &[&UploadSource],
         bar: &ProgressBar,
-    ) -> Result<usize, CommandError> {
-        let (pages, other_files): (Vec<_>, Vec<_>) = self
-            .sources
+    ) -> Result<(), CommandError> {
+        let (pages, other_files): (Vec<&UploadSource>, Vec<&UploadSource>) = sources
             .iter()
-            .partition(|source| source.relative_path.as_deref().is_some_and(is_page));
+            .copied()
+            .partition(|source| is_page(path_in_folder(source)));
 
-        let mut count = 0;
         for sources in [other_files, pages] {
-            let mut uploads = stream::iter(sources)
-                .map(|source| self.upload_if_changed(source, stored, bar))
-                .buffer_unordered(CONCURRENT_UPLOADS);
-            while let Some(was_uploaded) = uploads.try_next().await? {
-                if was_uploaded {
-                    count += 1;
-                }
-            }
+            stream::iter(sources)
+                .map(|source| self.upload(source, bar))
+                .buffer_unordered(CONCURRENT_UPLOADS)
+                .try_collect::<()>()
+                .await?;
         }
-        Ok(count)
+        Ok(())
     }
 
-    /// Uploads `source` unless the bucket already has the same content, and returns whether it was
-    /// uploaded. Advances `bar` in either case.
-    async fn upload_if_changed(
-        &self,
-        source: &UploadSource,
-        stored: &StoredFiles,
-        bar: &ProgressBar,
-    ) -> Result<bool, CommandError> {
-        let has_changed = !is_unchanged(self.client, source, stored).await;
-        if has_changed {
-            let upload = upload_one(self.screen, self.client, self.options, source).await?;
-            upload.blob.check_copies(self.options)?;
-        }
+    /// Uploads one source, and advances `bar`.
+    async fn upload(&self, source: &UploadSource, bar: &ProgressBar) -> Result<(), CommandError> {
+        let upload = upload_one(self.screen, self.client, self.options, source).await?;
+        upload.blob.check_copies(self.options)?;
         bar.inc(source.size.unwrap_or_default());
-        Ok(has_changed)
+        Ok(())
     }
 
     /// Finds the files in the bucket's folder that do not exist locally, and asks the user whether
@@ -343,6 +387,11 @@ impl FolderUpload<'_> {
         let has_skipped_parent = parents.any(|parent| self.skipped.contains(parent));
         is_hidden || has_skipped_parent || self.skipped.contains(path)
     }
+}
+
+/// Returns the relative path of a source. [`FolderUpload::relative_paths`] checks that it has one.
+fn path_in_folder(source: &UploadSource) -> &str {
+    source.relative_path.as_deref().unwrap_or_default()
 }
 
 /// Returns the URL to which the keys of `bucket` are appended: that of its site if it has one.

@@ -401,11 +401,14 @@ fn put_deletes_nothing_that_it_has_skipped_and_its_dry_run_changes_nothing() {
         ["replace box/d/b", "upload box/d/e", "delete box/d/photos2"]
     );
     assert_eq!(node.root(), before);
-    assert!(
-        command(&node, &put, 0)
-            .said
-            .contains("2 uploaded, 1 unchanged, 1 deleted")
-    );
+    let said = command(&node, &put, 0).said;
+    for expected in [
+        "box/d/b exists with other content",
+        "2 uploaded, 1 unchanged, 1 deleted",
+        "replaced 1 file; `gossip-cdn trash ls box/d/`",
+    ] {
+        assert!(said.contains(expected), "{said}");
+    }
     assert_eq!(
         names(&node, "ls -r box"),
         [

@@ -62,6 +62,24 @@ fn a_recursive_delete_says_how_much_it_will_remove_and_asks() {
 }
 
 #[test]
+fn put_asks_before_it_replaces_a_file_that_somebody_else_may_have_stored() {
+    let node = Node::alone();
+    node.put("/box/d/a", b"theirs");
+    let folder = Folder::with(&[("a", "mine"), ("b", "new")]);
+    let put = format!("put {} --to box/d", folder.path());
+    let before = node.root();
+
+    let (child, question) = start(&node, &put);
+    assert!(question.contains("box/d/a exists"), "{question}");
+    answer(child, "").expect(2);
+    assert_eq!(node.root(), before);
+
+    let (child, _) = start(&node, &put);
+    answer(child, "y").expect(0);
+    assert_eq!(node.get("/box/d/a").text(), "mine");
+}
+
+#[test]
 fn files_that_are_added_or_replaced_after_the_question_are_not_deleted() {
     let node = Node::alone();
     for mode in ["strong", "eventual"] {
