@@ -412,7 +412,8 @@ fn warn_of_opened_buckets(
         .collect();
     if !opened.is_empty() {
         let message = format!(
-            "its rights also cover buckets that were here before: {}. A setup file can narrow them",
+            "its rights also cover buckets that were here before: {}. They may cover later ones \
+             too. A setup file can narrow them",
             opened.join(", ")
         );
         import.warn_once(&format!("warning: key {id}"), &message);

@@ -305,8 +305,8 @@ fn warn_of_unusable_links(screen: &Screen, links: &[String], is_preview: bool) {
     }
     if is_preview && links.iter().any(|link| link.starts_with("https:")) {
         screen.note(
-            "over HTTPS it needs a wildcard certificate, or else nodes with --acme; their \
-             certificate makes its name public",
+            "a certificate from --acme makes the preview's name public; a wildcard certificate \
+             does not",
         );
     }
 }
@@ -501,5 +501,9 @@ pub(crate) async fn rollback(screen: &Screen, arguments: RollbackArgs) -> Outcom
             release.original()
         ),
     )?;
+    screen.note(
+        "scripts, media and JSON files that only the replaced release has stay public for a week; \
+         `gossip-cdn publish --withdraw` removes them at once",
+    );
     Ok(report_rollout(screen, &rollout))
 }

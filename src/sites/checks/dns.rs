@@ -31,6 +31,18 @@ pub(super) enum Route {
 
 /// Looks up a name, and calls those of its addresses that no node has.
 pub(super) async fn check(checkup: &Checkup<'_>, subject: &Subject) -> (CheckResult, Route) {
+    let (mut result, route) = check_addresses(checkup, subject).await;
+    // Every node serves a site. But it is unknown which others have a name of this node.
+    if subject.site.is_none()
+        && result.records.len() > 1
+        && let Some(remedy) = &mut result.remedy
+    {
+        remedy.push_str("; leave out the nodes that lack this --tls-name");
+    }
+    (result, route)
+}
+
+async fn check_addresses(checkup: &Checkup<'_>, subject: &Subject) -> (CheckResult, Route) {
     let network = checkup.network;
     let domain = &subject.domain;
     if is_localhost(domain) {

@@ -25,11 +25,10 @@ pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
         // A signer has rights only through the rules that name it.
         signers: _,
     } = site;
-    let source = match files {
-        FileSource::Releases => "its releases",
-        FileSource::Bucket => "its bucket",
+    let text = match files {
+        FileSource::Releases => format!("the site {name}"),
+        FileSource::Bucket => format!("the site {name}, which serves its bucket"),
     };
-    let text = format!("the site {name}, which serves {source}");
     let whole = fact(Kind::Grant, Topic::Site, name, text);
     let mut facts = vec![whole.with_detail((preset, anonymous_headers))];
 
