@@ -262,11 +262,6 @@ impl Indicators {
         if self.is_unconfirmed {
             return Some((Unreadiness::Restored, Error::Unconfirmed.message()));
         }
-        if self.has_wrong_clock {
-            let why = "The clock of this node is more than 15 minutes off, so it cannot check the \
-                       signatures of S3 clients.";
-            return Some((Unreadiness::WrongClock, why.to_owned()));
-        }
         if self.is_catching_up() {
             let why = "This node is catching up with the others.";
             return Some((Unreadiness::CatchingUp, why.to_owned()));
@@ -274,6 +269,12 @@ impl Indicators {
         if self.awaits_call {
             let why = "This node is finding out whether the others can connect to it.";
             return Some((Unreadiness::CatchingUp, why.to_owned()));
+        }
+        // This comes last, because a backup concludes from it that the node's data is current.
+        if self.has_wrong_clock {
+            let why = "The clock of this node is more than 15 minutes off, so it cannot check the \
+                       signatures of S3 clients.";
+            return Some((Unreadiness::WrongClock, why.to_owned()));
         }
         None
     }

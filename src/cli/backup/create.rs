@@ -152,16 +152,23 @@ async fn status_after_catching_up(client: &Client) -> Result<StatusResponse, Com
     client.json("/-/status").await
 }
 
-/// Returns whether the node may lack records of its network. A node that has just replaced a lost
-/// one has none at all, and its generation must not count as complete.
+/// Returns whether the node may lack records of its network, so that its generation must not count
+/// as complete. An empty node that is still catching up, for example, has none at all.
 fn is_behind(status: &StatusResponse) -> bool {
-    use Unreadiness::{
-        BehindFullDisk, CatchingUp, NotAdmittedYet, Refused, Restored, WaitingForPeers,
+    let Some(state) = status.unready else {
+        return false;
     };
-    matches!(
-        status.unready,
-        Some(BehindFullDisk | CatchingUp | NotAdmittedYet | Refused | Restored | WaitingForPeers)
-    )
+    // A node reports only its first obstacle, and these come after all that concern its data.
+    let has_current_data = matches!(
+        state,
+        Unreadiness::WrongClock
+            | Unreadiness::SetupPending
+            | Unreadiness::TakingOver
+            | Unreadiness::Draining
+            | Unreadiness::NoRoom
+            | Unreadiness::NoConnections
+    );
+    !has_current_data
 }
 
 /// Has the node sign `digest`, and verifies the result.
