@@ -130,6 +130,9 @@ def photos(guide, internet):
     status = "curl -s -o /dev/null -w '%{http_code}'"
     expect(computer, f"{status} https://photos.example.org/photos/holiday/IMG_0.jpg", "401")
     guide.next()
+    computer.sh("gossip-cdn put holiday/ --to photos/holiday")
+    assert "holiday/IMG_0.jpg" not in computer.sh("gossip-cdn ls photos/holiday")
+    guide.next()
     expect(computer, f"{status} '{link}'", "40[13]|410")
 
 
