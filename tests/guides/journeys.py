@@ -226,8 +226,10 @@ def site(guide, internet):
     expect(computer, "curl -sI http://www.example.org/", "(?i)location: https://www.example.org/")
 
     computer.sh("sed -i s/good/bad/ index.html")
+    guide.next(PASSWORD="open-sesame")
     preview = find(r"^https://new-menu\S+", guide.next())
-    expect(computer, f"curl -fsS {preview}a/deep/link", "bad", 180)
+    expect(computer, f"curl -fsS -u team:open-sesame {preview}a/deep/link", "bad", 180)
+    expect(computer, f"curl -sSI {preview}", "^HTTP/2 401", 180)
     each_node_serves("/", "good")
     guide.next()
     each_node_serves("/", "bad")
