@@ -288,6 +288,7 @@ async fn inspect_network(
     let map: Map = client.json("/-/network").await?;
     let mut findings = Vec::new();
     findings.extend(versions::check(status, &map));
+    findings.extend(members::check_copied_folder(status));
 
     // A node that is excluded or cut off sees the voters as lost. Skip the remaining checks,
     // because their advice to recover or to create a history would do harm.

@@ -8,7 +8,7 @@ use gossip_cdn_model::admission::NotAdmitted;
 use gossip_cdn_model::member::UPGRADE_ADVICE;
 use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Expelled, Left, Suspect};
 use gossip_cdn_schema::members::{MemberResponse, Members};
-use gossip_cdn_schema::status::{RefusalReason, Standing};
+use gossip_cdn_schema::status::{RefusalReason, Standing, StatusResponse};
 
 use super::Finding;
 
@@ -53,6 +53,20 @@ pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
     findings.extend(check_old_secret(standing, known));
     findings.extend(check_set_aside_database(standing));
     findings
+}
+
+/// Warns if the node has changed its id since its start, because another node had the same one.
+pub(super) fn check_copied_folder(status: &StatusResponse) -> Option<Finding> {
+    let changes = status.counters.get("keys_taken").copied().unwrap_or(0);
+    if changes == 0 {
+        return None;
+    }
+    let detail = "this node's data folder was copied or put back, so the node has taken a new id, \
+                  and has kept its files";
+    let remedy = "if the old id is dead in `gossip-cdn member ls`, run `gossip-cdn member forget \
+                  ID`. Next time, give a new node an empty folder, or run `gossip-cdn restore \
+                  --in-place` first. A restart ends this warning";
+    Some(Finding::warning(CHECK, detail, remedy))
 }
 
 fn is_alone(known: &Members) -> bool {

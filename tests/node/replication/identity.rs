@@ -3,10 +3,13 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use gossip_cdn_cluster::{Network, Node, alive, bootstrap, eventually, noise};
+use gossip_cdn_cluster::peers::{Peers, await_whole, free_address};
+use gossip_cdn_cluster::{Network, Node, Start, alive, bootstrap, eventually, noise};
 use tempfile::TempDir;
 
+use crate::commands::cli::{at, run};
 use crate::virtual_time;
 
 /// The present id of a node.
@@ -85,6 +88,37 @@ fn a_folder_that_was_copied_makes_two_nodes_and_neither_loses_anything() {
         "{taken:?}"
     );
     assert_eq!(network.nodes[..2].iter().map(keys_taken).sum::<u64>(), 0);
+}
+
+#[test]
+fn the_clone_of_an_equal_node_takes_a_new_id_and_doctor_says_so() {
+    let _world = virtual_time();
+    let peers = Peers::of(3);
+    let mut nodes = peers.start_all();
+    assert_eq!(nodes[2].write("/app/before", b"before").status, 201);
+    let original = id(&nodes[2]);
+    assert!(nodes[2].server.terminate().success());
+    let folder = TempDir::new().unwrap();
+    let data = folder.path().join("data");
+    copy(&nodes[2].data, &data);
+    nodes[2].restart();
+    await_whole(&nodes);
+    gossip_cdn_world::thread::sleep(Duration::from_mins(2));
+
+    let settings = Start {
+        listen: free_address(),
+        ..peers.settings(2, &[])
+    };
+    nodes.push(Node::start_as(&data, settings));
+    eventually("there are four members", || {
+        nodes.iter().all(|node| alive(node) == 4)
+    });
+    assert!(id(&nodes[2]) == original && id(&nodes[3]) != original);
+    eventually("the clone serves", || {
+        nodes[3].read("/app/before").body == b"before"
+    });
+    let warns = |node: &Node| run(at(node), &["doctor"]).text().contains("was copied");
+    assert!(warns(&nodes[3]) && !warns(&nodes[2]));
 }
 
 /// Uploads a file, and returns its path. A node that takes a new key meanwhile asks for the request
