@@ -246,7 +246,7 @@ async fn inspect(client: &Client, observer: Observer, stored: Storage) -> Vec<Fi
     findings.extend(check_root_key(&status));
     findings.extend(check_plain_keys(&status));
     findings.extend(check_jobs(&status));
-    findings.push(check_backup(&status));
+    findings.push(check_backup(&status, stored));
     findings
 }
 
@@ -369,10 +369,18 @@ fn check_root_key(status: &StatusResponse) -> Option<Finding> {
     Some(Finding::warning("access", detail, remedy))
 }
 
-/// Warns if backups have stopped. A network that never had one may need none, such as a cache.
-fn check_backup(status: &StatusResponse) -> Finding {
+/// Warns if backups have stopped, or have never begun. A network without files, such as a cache,
+/// needs none.
+fn check_backup(status: &StatusResponse, stored: Storage) -> Finding {
     let Some(backup) = &status.last_backup else {
-        return Finding::fine("backup", "none is recorded; `gossip-cdn backup` makes one");
+        if stored.bytes == 0 {
+            return Finding::fine("backup", "none is recorded; `gossip-cdn backup` makes one");
+        }
+        return Finding::warning(
+            "backup",
+            "none is recorded, and copies at other nodes do not protect against a mistake",
+            "run `gossip-cdn backup DIR` every night, without --local: see docs/backup.md",
+        );
     };
     let detail = format!("the last complete backup is from {}", backup.time);
     if !backup.overdue {

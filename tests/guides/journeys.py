@@ -87,12 +87,12 @@ def ready(*machines):
 
 
 def is_safe(machine):
-    """Waits until three nodes are alive and vote, and `doctor` finds all copies and has no advice."""
+    """Waits until three nodes are alive and vote, and `doctor` finds all copies and advises only a backup."""
     def check():
         report = machine.sh("gossip-cdn doctor")
         find(r"\Afine +data(?!.*being copied)", report)
         find(r"3 of 3 voters", report)
-        assert "->" not in report, report
+        assert "->" not in report.replace("-> run `gossip-cdn backup DIR`", ""), report
     eventually(check, 180)
 
 

@@ -299,7 +299,10 @@ fn doctor_and_the_metrics_show_the_last_complete_backup() {
         let line = format!("\ngossip_cdn_last_backup_timestamp_seconds {seconds}\n");
         node.get("/metrics").text().contains(&line)
     };
+    assert_eq!(finding(&node)["verdict"], "fine", "there are no files yet");
     node.put("/app/file", b"a");
+    assert_eq!(finding(&node)["verdict"], "warning");
+    run(at(&node), &["doctor"]).expect(0);
     assert!(finding(&node)["detail"].to_string().contains("none") && has_metric(&node, 0));
     let first = back_up(&node, &dir, &["--json"]).expect(0).json();
     let time = first["time"].as_str().unwrap();
