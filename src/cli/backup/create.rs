@@ -42,6 +42,9 @@ use crate::{Connection, Outcome};
 const STATE_PURPOSE: &[u8] = b"gossip-cdn 2026 the passphrase of a backup's state";
 /// For how many seconds a run waits for a node that is behind, as after its start; a guess.
 const CATCH_UP_SECONDS: u32 = 30;
+const PLAIN_FOLDER_NOTE: &str = "the folder is not encrypted: whoever can read it gets all keys \
+    and all files, also the encrypted ones. Keep it on an encrypted disk, or back up to a URL \
+    with --recipient";
 
 /// Arguments of `backup` without a subcommand.
 #[derive(Debug, Args)]
@@ -399,6 +402,9 @@ impl Run<'_> {
         self.screen.note(&format!(
             "this is generation {number}, and its signer has the fingerprint {fingerprint}"
         ));
+        if matches!(self.place, Place::Folder(_)) {
+            self.screen.note(PLAIN_FOLDER_NOTE);
+        }
         report_gaps(self.screen, manifest)
     }
 }

@@ -476,3 +476,13 @@ fn a_run_that_lacks_contents_keeps_the_backup_before_it() {
     back_up(&node, &dir, KEEP_ONE).expect(0);
     assert!(!piece(&dir, &old).exists() && files(&dir.join("generations")).len() == 1);
 }
+
+#[test]
+fn a_backup_into_a_folder_says_that_it_is_not_encrypted() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let folder = TempDir::new().unwrap();
+    node.upload("a.txt?encrypt=true", b"private");
+    let ended = back_up(&node, &folder.path().join("backup"), &[]).expect(0);
+    assert!(ended.said.contains("is not encrypted"), "{}", ended.said);
+}
