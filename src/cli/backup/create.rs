@@ -16,6 +16,7 @@ use clap::Args;
 use gossip_cdn_model::admission::{Attestation, Signer};
 use gossip_cdn_model::{Block, ContentHash};
 use gossip_cdn_schema::backup::{Frame, Manifest, encode_saved};
+use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::StatusResponse;
 use gossip_cdn_schema::status::readiness::Unreadiness;
@@ -98,6 +99,9 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
 
     let client = arguments.connection.owner().await?;
     let status = status_after_catching_up(&client).await?;
+    if arguments.local {
+        note_if_coded(screen, &client).await?;
+    }
     // This identifies the node. At another S3 server, the signature is also a passphrase.
     let (attestation, signer) = sign(&client, ContentHash::of(STATE_PURPOSE)).await?;
     let run = Run {
@@ -141,6 +145,21 @@ fn check_recipients(place: &Place, recipients: &[String]) -> Result<(), CommandE
                 .to_owned(),
         )),
     }
+}
+
+/// Says that a backup with `--local` restores no large file alone, if the network has an erasure
+/// code.
+async fn note_if_coded(screen: &Screen, client: &Client) -> Result<(), CommandError> {
+    let placement: PlacementResponse = client.json("/-/placement").await?;
+    if let Some(code) = placement.code {
+        screen.note(&format!(
+            "with the erasure code {}, --local saves only this node's shards of large files, and \
+             no such file can be read from this backup alone. Back up all nodes at the same \
+             time, or omit --local",
+            printable(&code)
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the node's status once it has caught up, or when that takes too long.

@@ -432,3 +432,15 @@ fn the_backup_of_one_node_has_whole_files() {
             == bytes
     );
 }
+
+#[test]
+fn a_local_backup_of_a_coded_network_says_that_it_has_only_shards() {
+    let _world = virtual_time();
+    let (network, _) = coded_network();
+    let folder = tempfile::tempdir().unwrap();
+    let says_so = |flags: &[&str]| {
+        let ended = back_up(&network.nodes[0], &folder.path().join("backup"), flags);
+        ended.expect(0).said.contains("only this node's shards")
+    };
+    assert!(says_so(&["--local"]) && !says_so(&[]));
+}
