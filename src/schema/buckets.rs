@@ -61,7 +61,7 @@ pub struct BucketResponse {
     /// `default` if the network's setting applies.
     pub trash: String,
     /// The longest retention that anybody may give a version: a number of days such as `90d`, or
-    /// `none`.
+    /// `none`, with which only compliance mode has a limit, of ten years.
     pub max_retention: String,
     /// Whether the bucket is a site with releases, whose live release everybody may read under the
     /// site's host names.

@@ -76,7 +76,7 @@ export const lock = {
   form: { title: 'Object lock', lead: 'A locked version cannot be erased until its retention ends. A change does not affect the versions that exist.' },
   enable: 'Allow versions to be locked', mode: 'Default retention of new versions', amount: 'Length of that retention', unit: 'Unit', units: [['days', 'days'], ['years', 'years']],
   modes: [[null, 'None'], ['GOVERNANCE', 'Governance: an admin can bypass it'], ['COMPLIANCE', 'Compliance: nobody can bypass it']],
-  limit: 'Longest retention that anybody may set, in days (empty for no limit)', limited: (number) => `No retention may exceed ${days(number)}.`,
+  limit: 'Longest retention that anybody may set, in days (if empty, ten years in compliance mode)', limited: (number) => `No retention may exceed ${days(number)}.`,
   none: 'Off.', summary: (retention) => (retention ? `New versions are locked for ${periodOf(retention)}, in ${retention.mode.toLowerCase()} mode.` : 'On, without a default retention.'),
   forGood: 'Object lock can never be turned off, and versions can then no longer be suspended.', needsVersions: 'Object lock needs versions. Turn them on first.',
   effect: (retention) => (retention.mode === 'COMPLIANCE'

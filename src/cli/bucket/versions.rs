@@ -36,7 +36,8 @@ pub(super) struct SetArgs {
     /// 7d. "default" follows `gossip-cdn data settings`
     #[arg(long, value_name = "TIME|off|default")]
     trash: Option<String>,
-    /// Refuse object locks that last longer than this, such as 90d. "none" removes the limit
+    /// Refuse object locks that last longer than this, such as 90d. With "none", only compliance
+    /// mode has a limit, of ten years
     #[arg(long, value_name = "DAYS")]
     max_retention: Option<String>,
     /// Whether a key that may upload may also make its objects public, with the ACL public-read

@@ -111,7 +111,7 @@ impl Denial {
                 let sentence = format!(
                     "This bucket allows a retention of at most {days} days. Choose an earlier \
                      date, or raise the limit with `gossip-cdn bucket set BUCKET --max-retention \
-                     365d`."
+                     DAYS`."
                 );
                 forbidden("retention-too-long", &sentence)
             }

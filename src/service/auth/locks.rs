@@ -2,6 +2,7 @@
 //! mode, so a wrong one must be refused before it begins.
 //!
 //! 1. No retention may be longer than the longest retention of its bucket, whoever asks for it.
+//!    A bucket without one still limits compliance mode to [`COMPLIANCE_DAYS`].
 //! 2. A key without the lock right can only lengthen the default retention of its own upload. So it
 //!    can neither escape that retention, nor choose its mode, nor lock anything in a bucket that
 //!    has no default.
@@ -11,7 +12,7 @@ use std::sync::Arc;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::Object;
-use gossip_cdn_protocol::model::object::lock::{DAY, Retention};
+use gossip_cdn_protocol::model::object::lock::{DAY, LockMode, Retention};
 
 use super::{Denial, Principal, Resource};
 use crate::Error;
@@ -20,20 +21,34 @@ use crate::buckets::{BucketConfig, Buckets};
 /// The longest retention that a key without the lock right may ask for, if the bucket has no
 /// longest retention.
 const DAYS_WITHOUT_RIGHT: u16 = 365;
+/// The longest retention in compliance mode, if the bucket has no longest retention and no longer
+/// default: ten years, which covers the usual legal periods, but not a mistyped year.
+const COMPLIANCE_DAYS: u16 = 3653;
 /// By how many milliseconds a retention may miss a limit. A client computes the date earlier, and
 /// by its own clock.
 const TOLERANCE_MS: u64 = 3_600_000;
 
-/// Checks that a requested retention does not exceed the bucket's longest retention, if it has one.
+/// Checks that a requested retention does not exceed the bucket's longest retention.
 pub(super) fn check_length(
     config: &BucketConfig,
     requested: Retention,
     now: WallTime,
 ) -> Result<(), Denial> {
-    match config.max_retention_days {
+    match longest_days(config, requested.mode) {
         Some(days) if exceeds(requested, days, now) => Err(Denial::RetentionTooLong(days)),
         _ => Ok(()),
     }
+}
+
+/// Returns how many days a retention in `mode` may last in a bucket, or `None` without a limit.
+fn longest_days(config: &BucketConfig, mode: LockMode) -> Option<u16> {
+    if config.max_retention_days.is_some() || mode == LockMode::Governance {
+        return config.max_retention_days;
+    }
+    let default = config.lock.and_then(|lock| lock.default_retention);
+    let default_days = default.map_or(0, |default| default.period.days());
+    let default_days = u16::try_from(default_days).unwrap_or(u16::MAX);
+    Some(default_days.max(COMPLIANCE_DAYS))
 }
 
 /// Checks the retention of an upload by a key without the lock right. Such a key may only ask for
@@ -111,7 +126,7 @@ impl Buckets {
 
 #[cfg(test)]
 mod tests {
-    use gossip_cdn_protocol::model::object::lock::LockMode::{self, Compliance, Governance};
+    use gossip_cdn_protocol::model::object::lock::LockMode::{Compliance, Governance};
     use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockSettings, Period};
 
     use super::*;
@@ -160,6 +175,21 @@ mod tests {
                 is_allowed,
                 "{mode:?} for {days} days, with {default:?} and at most {longest:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_retention_that_nobody_can_end_lasts_ten_years_unless_the_bucket_allows_more() {
+        for (default, longest, mode, days, is_allowed) in [
+            (None, None, Compliance, 3653, true),
+            (None, None, Compliance, 3654, false),
+            (None, None, Governance, 36_500, true),
+            (None, Some(36_500), Compliance, 36_500, true),
+            (Some((Compliance, 9000)), None, Compliance, 9000, true),
+            (Some((Compliance, 9000)), None, Compliance, 9001, false),
+        ] {
+            let verdict = check_length(&bucket(default, longest), retention(mode, days), NOW);
+            assert_eq!(verdict.is_ok(), is_allowed, "{mode:?} for {days} days");
         }
     }
 

@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import zlib
+from datetime import date
 from typing import NamedTuple
 from urllib.parse import quote
 from xml.sax.saxutils import escape
@@ -202,7 +203,8 @@ class Generator:
     def metadata(self):
         headers = self.some(STORED_HEADERS, 20) | {"content-type": self.draw.choice(["text/plain", "image/png"])}
         if self.kind == "locked" and self.chance(25):
-            headers |= {"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "2090-01-01T00:00:00Z"}
+            until = f"{date.today().year + 6}-01-01T00:00:00Z"
+            headers |= {"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": until}
         return headers
 
     def put(self):
@@ -358,7 +360,8 @@ class Generator:
         if self.chance(40):
             return self.request("GetObjectRetention", "GET", key, query | {"retention": ""})
         mode = self.draw.choice(["GOVERNANCE", "GOVERNANCE", "COMPLIANCE"])
-        body = xml("Retention", Mode=mode, RetainUntilDate=f"{self.draw.choice([2080, 2090, 2095])}-01-01T00:00:00Z")
+        year = date.today().year + self.draw.choice([3, 6, 9])  # A node limits compliance mode to ten years.
+        body = xml("Retention", Mode=mode, RetainUntilDate=f"{year}-01-01T00:00:00Z")
         return self.request("PutObjectRetention", "PUT", key, query | {"retention": ""}, self.bypass(), body)
 
     def legal_hold(self):

@@ -337,7 +337,7 @@ fn store_locked_object(node: &Node) -> String {
     let created = node.ask_with(ROOT, "PUT", &format!("/{BUCKET}"), &headers, Some(b""));
     assert_eq!(created.status, 200);
 
-    let until = "2150-01-01T00:00:00Z";
+    let until = "2105-01-01T00:00:00Z";
     let headers = [
         S3,
         ("x-amz-object-lock-mode", "COMPLIANCE"),
