@@ -21,21 +21,31 @@ pub(crate) async fn list_bucket_names(
 ) -> Result<Option<String>, Error> {
     const MAX_NAMED: usize = 20;
 
+    let mut names = find_buckets(client, is_wanted, MAX_NAMED + 1).await?;
+    if names.len() > MAX_NAMED {
+        names[MAX_NAMED] = "and more".to_owned();
+    }
+    Ok((!names.is_empty()).then(|| printable(&names.join(", "))))
+}
+
+/// Returns the names of the first `limit` buckets that `is_wanted` accepts.
+pub(crate) async fn find_buckets(
+    client: &Client,
+    is_wanted: fn(&BucketResponse) -> bool,
+    limit: usize,
+) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
     let mut after = Some(String::new());
-    while names.len() <= MAX_NAMED && after.is_some() {
+    while names.len() < limit && after.is_some() {
         let path = with_query("/-/buckets", &[("after", after)]);
         let page: BucketsResponse = client.json(&path).await?;
         for bucket in page.buckets {
             if is_wanted(&bucket) {
-                names.push(printable(&bucket.name));
+                names.push(bucket.name);
             }
         }
         after = page.next;
     }
-    if names.len() > MAX_NAMED {
-        names.truncate(MAX_NAMED);
-        names.push("and more".to_owned());
-    }
-    Ok((!names.is_empty()).then(|| names.join(", ")))
+    names.truncate(limit);
+    Ok(names)
 }

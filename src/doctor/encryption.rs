@@ -2,14 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use gossip_cdn_client::Client;
+use gossip_cdn_client::client::printable;
+use gossip_cdn_client::{Client, Error};
+use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::status::KeyStanding;
 
 use super::Finding;
-use crate::buckets::unencrypted_buckets;
+use crate::buckets::{find_buckets, unencrypted_buckets};
 
-/// Returns the findings about this node's keys, and about the buckets that its guests can read.
+/// In how many buckets the check looks for plain files, so that it takes seconds at most.
+const MAX_SAMPLED: usize = 100;
+/// How many files of each bucket it looks at.
+const SAMPLE_SIZE: usize = 1000;
+
+/// Returns the findings about this node's keys, the buckets that its guests can read, and the files
+/// from before a bucket began to encrypt.
 pub(super) async fn check(client: &Client, keys: &KeyStanding) -> Vec<Finding> {
     let mut findings = Vec::from_iter(check_keys(keys));
     if has_other_owners(client).await
@@ -21,7 +29,34 @@ pub(super) async fn check(client: &Client, keys: &KeyStanding) -> Vec<Finding> {
             "run `gossip-cdn bucket set BUCKET --encryption true`: see docs/encryption.md",
         ));
     }
+    if let Ok(buckets) = buckets_with_plain_files(client).await
+        && !buckets.is_empty()
+    {
+        findings.push(Finding::warning(
+            "encryption",
+            format!(
+                "these buckets encrypt new files, but have older ones that are not encrypted: {}",
+                printable(&buckets.join(", "))
+            ),
+            "copy those files onto themselves: see \"Turn it on\" in docs/encryption.md",
+        ));
+    }
     findings
+}
+
+/// Returns the buckets that encrypt new files, and have a plain one on their first page of keys.
+/// The files of a site's releases are never encrypted, so sites are left out.
+async fn buckets_with_plain_files(client: &Client) -> Result<Vec<String>, Error> {
+    let encrypts = |bucket: &BucketResponse| bucket.encryption && !bucket.site;
+    let mut found = Vec::new();
+    for name in find_buckets(client, encrypts, MAX_SAMPLED).await? {
+        let path = format!("/-/buckets/{name}?stale&limit={SAMPLE_SIZE}");
+        let page: KeysResponse = client.json(&path).await?;
+        if page.objects.iter().any(|object| !object.encrypted) {
+            found.push(name);
+        }
+    }
+    Ok(found)
 }
 
 /// Returns the most serious problem with this node's encryption keys, if it has any.

@@ -220,3 +220,18 @@ fn no_record_has_a_secret_of_the_settings_in_plain_form() {
         assert!(!reached.contains(name), "a record has a plain {name}");
     }
 }
+
+#[test]
+fn doctor_names_a_bucket_that_has_files_from_before_its_encryption() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let warns = || run(&node, &["doctor"]).contains("that are not encrypted: docs");
+    assert_eq!(node.write("/docs/old", CONTENT).status, 201);
+    assert!(!warns());
+    run(&node, &["bucket", "set", "docs", "--encryption", "true"]);
+    assert_eq!(node.write("/docs/new", CONTENT).status, 201);
+    assert_eq!(node.write("/docs/empty", b"").status, 201);
+    assert!(warns());
+    assert_eq!(node.write("/docs/old", CONTENT).status, 200);
+    assert!(!warns());
+}
