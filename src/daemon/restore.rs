@@ -36,6 +36,10 @@ use gossip_cdn_store::{
 use crate::enrolment::state_file::{DRAFT_NAME, StateFile, is_backup, is_state_lost};
 use crate::{acme, archive};
 
+const REVOCATIONS_NOTE: &str = "unless another node has survived, the keys, links and members that \
+    were revoked or expelled after the backup are valid again. Before clients can reach the node, \
+    check `gossip-cdn access`, and revoke them again";
+
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
@@ -166,6 +170,9 @@ pub fn restore(
         ));
     }
     notes.extend(next_steps(&store)?.map(str::to_owned));
+    if store.identity().node_credentials.is_some() {
+        notes.push(REVOCATIONS_NOTE.to_owned());
+    }
     Ok(Restored { notes, is_damaged })
 }
 

@@ -384,3 +384,14 @@ fn a_founder_that_was_alone_at_its_backup_rejoins_at_a_peer_and_accepts_no_revok
     });
     assert_eq!(restored.write("/app/after", b"after").status, 201);
 }
+
+#[test]
+fn the_restore_of_a_single_node_says_that_revoked_keys_are_valid_again() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let folder = TempDir::new().unwrap();
+    let [backup, data] = ["backup", "data"].map(|name| folder.path().join(name));
+    back_up(&node, &backup, &[]).expect(0);
+    let said = restore(&backup, &data).expect(0).said;
+    assert!(said.contains("revoke them again"), "{said}");
+}
