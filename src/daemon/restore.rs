@@ -456,7 +456,8 @@ fn next_steps(store: &Store) -> Result<[&'static str; 2], StoreError> {
     };
     let recover = "it serves clients once it has caught up with a majority of the voters. If half \
                    of them or more are lost, start all restored nodes, and then run `gossip-cdn \
-                   data recover --yes` at one";
+                   data recover --yes` at one. To only read old files, use --stale and do not \
+                   recover, because your live nodes would follow this one";
     let alone = "it was alone at its backup, so it will serve at once. If other nodes have joined \
                  since and still exist, start it with --peers and their addresses. Otherwise it \
                  accepts keys that were revoked since, and its writes replace theirs. With \

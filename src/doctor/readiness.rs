@@ -69,7 +69,8 @@ pub(super) async fn check(client: &Client) -> Finding {
         Unreadiness::Restored => {
             let remedy = "wait a minute if the other voters are running, and start them \
                           otherwise. If half of them or more are lost or were restored too, run \
-                          `gossip-cdn data recover --yes` at one node";
+                          `gossip-cdn data recover --yes` at one node. To only read old files, \
+                          use --stale and do not recover: your live nodes would follow this one";
             Finding::fault(CHECK, detail, remedy)
         }
         Unreadiness::SetupPending => Finding::fault(

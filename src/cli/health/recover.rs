@@ -81,7 +81,9 @@ fn describe_risk(answer: &RecoveryResponse) -> String {
     format!(
         "a majority of the {} voting nodes does not answer. These voters are absent:\n{}Writes \
          that only they know may be lost, even if they were acknowledged. An absent voter that is \
-         only cut off may go on answering requests until it hears of the recovery.",
+         only cut off may go on answering requests until it hears of the recovery, and then \
+         follows this node. So never recover a node that you have restored only to read old \
+         files; use --stale there.",
         answer.voters, absent_lines
     )
 }

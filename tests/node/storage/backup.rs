@@ -412,8 +412,10 @@ fn one_backup_brings_back_a_whole_network_unless_it_is_local() {
             .contains("only on other nodes")
     );
     drop(network);
-    restore(&dir, &data).expect(0);
+    assert!(restore(&dir, &data).expect(0).said.contains("--stale"));
     let restored = Node::start_in(&data, &["--no-bootstrap"]);
+    assert!(run(at(&restored), &["doctor"]).text().contains("--stale"));
+    assert!(run(at(&restored), &["recover"]).said.contains("--stale"));
     assert!(paths.map(|path| restored.get(&path).body) == contents);
     let is_unconfirmed = || restored.get("/readyz").text().contains("problem:restored");
     assert!(is_unconfirmed());
