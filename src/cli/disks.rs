@@ -48,10 +48,13 @@ pub struct AddArgs {
     /// may store there
     #[arg(value_name = "PATH[=SIZE]")]
     disk: DiskArgument,
-    /// Replace the offline disk at that path; or take over the disk of an earlier node, and delete
-    /// the files on it that this node does not know
+    /// Let a new disk take the place of the offline one at that path. Nothing is deleted
     #[arg(long)]
-    force: bool,
+    replace: bool,
+    /// Take over the disk of an earlier node, and delete the files on it that this node does not
+    /// know
+    #[arg(long, conflicts_with = "replace")]
+    take_over: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -82,22 +85,22 @@ pub(crate) async fn run(screen: &Screen, command: DiskCommand) -> Outcome {
     Ok(Tally::default())
 }
 
-/// Asks the node to add (`PUT`) or remove (`DELETE`) a disk. Returns the node's disks after that
-/// request.
+/// Asks the node to add (`PUT`) or remove (`DELETE`) a disk. `flags` are further parameters, and
+/// whether each is set. Returns the node's disks after that request.
 async fn change_disk(
     client: &Client,
     method: Method,
     disk: &DiskArgument,
-    force: bool,
+    flags: &[(&str, bool)],
 ) -> Result<DisksResponse, CommandError> {
     let path_and_size = match disk.size {
         Some(size) => format!("{}={size}", disk.path.display()),
         None => disk.path.display().to_string(),
     };
-    let query = [
-        ("disk", Some(path_and_size)),
-        ("force", force.then(|| "true".to_owned())),
-    ];
+    let mut query = vec![("disk", Some(path_and_size))];
+    for &(name, is_set) in flags {
+        query.push((name, is_set.then(|| "true".to_owned())));
+    }
     client.change(method, &with_query("/-/disks", &query)).await
 }
 
@@ -105,12 +108,14 @@ async fn change_disk(
 async fn add(screen: &Screen, arguments: AddArgs) -> Result<(), CommandError> {
     let AddArgs {
         disk,
-        force,
+        replace,
+        take_over,
         connection,
     } = arguments;
     let client = connection.owner().await?;
     let DisksResponse(disks_before) = client.json("/-/disks").await?;
-    let response = change_disk(&client, Method::PUT, &disk, force).await?;
+    let flags = [("replace", replace), ("take_over", take_over)];
+    let response = change_disk(&client, Method::PUT, &disk, &flags).await?;
     screen.show(&json!(response), &disk_table(&response))?;
 
     let DisksResponse(disks_after) = response;
@@ -190,7 +195,8 @@ async fn poll_removal(
     let path = disk.path.display().to_string();
     let mut polls = 0;
     loop {
-        let DisksResponse(disks) = change_disk(client, Method::DELETE, disk, force).await?;
+        let DisksResponse(disks) =
+            change_disk(client, Method::DELETE, disk, &[("force", force)]).await?;
         let Some(status) = disks.get(&path) else {
             return Ok(());
         };

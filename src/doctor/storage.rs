@@ -230,8 +230,8 @@ pub(super) fn check_additional_disk(path: &str, disk: &DiskResponse) -> Finding 
             ),
             format!(
                 "mount or repair it, and the node uses it again. If you have replaced it, run \
-                 `gossip-cdn disk add {path} --force`; to do without it, run `gossip-cdn disk rm \
-                 {path} --force`"
+                 `gossip-cdn disk add {path} --replace`; to do without it, run `gossip-cdn disk \
+                 rm {path} --force`"
             ),
         ),
         DiskState::ReadOnly => Finding::fault(
@@ -271,7 +271,7 @@ pub(super) fn check_additional_disk(path: &str, disk: &DiskResponse) -> Finding 
             ),
             format!(
                 "in a closed network this ends when the node has all records from another one; \
-                 otherwise `gossip-cdn disk add {path} --force` deletes those files"
+                 otherwise `gossip-cdn disk add {path} --take-over` deletes those files"
             ),
         ),
         DiskState::Online if disk.looks_unmounted() => Finding::warning(

@@ -48,7 +48,7 @@ use serde::{Deserialize, Serialize};
 
 use self::disk::Disk;
 pub use self::marker::{Owner, owner_of_disks};
-pub use self::setup::{DiskError, DiskSetting};
+pub use self::setup::{Addition, DiskError, DiskSetting};
 use crate::blocks::damage::Evidence;
 use crate::{Shared, Store};
 

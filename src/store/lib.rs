@@ -99,7 +99,8 @@ pub use database::health::Degraded;
 pub use database::trim::Trimmer;
 use disks::Disks;
 pub use disks::{
-    DiskError, DiskId, DiskReport, DiskSetting, DiskState, DiskUsage, Owner, owner_of_disks,
+    Addition, DiskError, DiskId, DiskReport, DiskSetting, DiskState, DiskUsage, Owner,
+    owner_of_disks,
 };
 use folder::Folder;
 use folder::faults::Faults;

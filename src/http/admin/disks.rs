@@ -3,6 +3,7 @@
 use actix_web::web::{Data, Query};
 use actix_web::{HttpResponse, delete, get, put};
 use gossip_cdn_schema::status::disks::{DiskArgument, DisksResponse};
+use gossip_cdn_service::admin::disks::Addition;
 use gossip_cdn_service::{Error, Service};
 use serde::Deserialize;
 
@@ -10,25 +11,36 @@ use crate::auth::may::{MayAdmin, MayReadNode, Membership};
 use crate::errors::{HttpError, bad_query};
 use crate::uncached_json;
 
-/// Which disk to change.
+/// Which disk to add.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(crate) struct DiskQuery {
+#[serde(deny_unknown_fields)]
+pub(crate) struct AdditionQuery {
     /// The absolute path of its folder on the node's machine, and perhaps `=` and the most bytes of
     /// files, such as `/mnt/disk4=4TB`.
     disk: String,
-    /// With `true`, a new disk may replace an offline one or delete the unknown files of another
-    /// node, and a disk is removed without moving its files.
+    /// With `true`, a new disk takes the place of the offline one at that path.
+    #[serde(default)]
+    replace: bool,
+    /// With `true`, the disk of an earlier node is taken over, and the files on it that this node
+    /// does not know are deleted.
+    #[serde(default)]
+    take_over: bool,
+}
+
+/// Which disk to remove.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct RemovalQuery {
+    /// The absolute path of its folder on the node's machine.
+    disk: String,
+    /// With `true`, the disk is removed without moving its files.
     #[serde(default)]
     force: bool,
 }
 
-impl DiskQuery {
-    fn disk(&self) -> Result<DiskArgument, Error> {
-        self.disk
-            .parse()
-            .map_err(|why| bad_query(format!("{why}.")))
-    }
+fn parse_disk(text: &str) -> Result<DiskArgument, Error> {
+    text.parse().map_err(|why| bad_query(format!("{why}.")))
 }
 
 /// Returns the disks of this node besides its data folder.
@@ -44,7 +56,7 @@ pub(crate) async fn list_disks(_may: MayReadNode, service: Data<Service>) -> Htt
 /// Adds a disk to this node, or changes its size.
 #[utoipa::path(
     tag = "node",
-    params(DiskQuery),
+    params(AdditionQuery),
     responses(
         (status = 200, description = "The disk is in use", body = DisksResponse),
         (
@@ -57,10 +69,16 @@ pub(crate) async fn list_disks(_may: MayReadNode, service: Data<Service>) -> Htt
 #[put("/-/disks")]
 pub(crate) async fn add_disk(
     _may: MayAdmin<Membership>,
-    query: Query<DiskQuery>,
+    query: Query<AdditionQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.add_disk(query.disk()?, query.force).await?;
+    let addition = match (query.replace, query.take_over) {
+        (false, false) => Addition::Plain,
+        (true, false) => Addition::Replace,
+        (false, true) => Addition::TakeOver,
+        (true, true) => return Err(bad_query("Specify `replace` or `take_over`, not both.").into()),
+    };
+    service.add_disk(parse_disk(&query.disk)?, addition).await?;
     Ok(uncached_json(service.disks()))
 }
 
@@ -68,7 +86,7 @@ pub(crate) async fn add_disk(
 /// no longer listed.
 #[utoipa::path(
     tag = "node",
-    params(DiskQuery),
+    params(RemovalQuery),
     responses(
         (
             status = 200,
@@ -85,9 +103,11 @@ pub(crate) async fn add_disk(
 #[delete("/-/disks")]
 pub(crate) async fn remove_disk(
     _may: MayAdmin<Membership>,
-    query: Query<DiskQuery>,
+    query: Query<RemovalQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.remove_disk(query.disk()?, query.force).await?;
+    service
+        .remove_disk(parse_disk(&query.disk)?, query.force)
+        .await?;
     Ok(uncached_json(service.disks()))
 }

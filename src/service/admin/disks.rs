@@ -3,6 +3,7 @@
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::status::disks::{DiskArgument, DiskResponse, DiskState, DisksResponse};
+pub use gossip_cdn_store::Addition;
 use gossip_cdn_store::{self as store, DiskError, DiskReport, DiskSetting, Store};
 
 use crate::readiness::until;
@@ -15,9 +16,9 @@ impl Service {
         DisksResponse(reports.into_iter().map(describe_disk).collect())
     }
 
-    /// Adds a disk, or changes its size. For `force`, see [`Store::add_disk`].
-    pub async fn add_disk(&self, disk: DiskArgument, force: bool) -> Result<(), Error> {
-        self.change_disks(move |store| store.add_disk(&setting(&disk), force))
+    /// Adds a disk, or changes its size.
+    pub async fn add_disk(&self, disk: DiskArgument, addition: Addition) -> Result<(), Error> {
+        self.change_disks(move |store| store.add_disk(&setting(&disk), addition))
             .await
     }
 

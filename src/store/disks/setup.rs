@@ -8,8 +8,8 @@
 //! 4. A disk is removed only when it is online, and has no block file left that the node needs.
 //! 5. Only a new node inherits the disks of another one by itself.
 //!
-//! Whatever else could lose files needs `force`: replacing or forgetting a disk that is offline,
-//! and taking over the disk of another node.
+//! Whatever else could lose files needs a permission of its own: replacing or forgetting a disk
+//! that is offline, and taking over the disk of another node.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -41,6 +41,17 @@ pub struct DiskSetting {
     /// The most bytes of blocks. With 0 the disk is emptied; with `None` only its file system
     /// limits them.
     pub limit: Option<u64>,
+}
+
+/// What the addition of a disk may give up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Addition {
+    /// Nothing.
+    Plain,
+    /// The offline disk at the same path, whose place the new disk takes.
+    Replace,
+    /// Those files of an earlier node on the disk that no record refers to. They are deleted.
+    TakeOver,
 }
 
 /// Why a disk cannot be used, added or removed.
@@ -100,10 +111,8 @@ impl Store {
     }
 
     /// Adds a disk, or changes the limit of a known one. Blocks the thread.
-    ///
-    /// With `force`, the disk takes the place of an offline disk at the same path, and those files
-    /// of an earlier node that no record refers to are deleted.
-    pub fn add_disk(&self, setting: &DiskSetting, force: bool) -> Result<(), DiskError> {
+    pub fn add_disk(&self, setting: &DiskSetting, addition: Addition) -> Result<(), DiskError> {
+        let takes_over = addition == Addition::TakeOver;
         let shared = &self.shared;
         let _changing = shared.disks.changing.lock();
         let refusal = |why: &str| DiskError::new(&setting.path, why);
@@ -122,7 +131,7 @@ impl Store {
             && let Some(disk) = further.iter().find(|disk| disk.id == marked.id)
         {
             if disk.path == setting.path {
-                if force {
+                if takes_over {
                     disk.condition.lock().is_taken_over = true;
                 }
                 return shared.set_limit(disk, setting.limit);
@@ -145,10 +154,10 @@ impl Store {
             return Err(refusal("it is inside the folder of another disk"));
         }
         let replaces_known_disk = list.values().any(|known| known.path == setting.path);
-        if marked.is_none() && replaces_known_disk && !force {
+        if marked.is_none() && replaces_known_disk && addition != Addition::Replace {
             return Err(refusal(
                 "the disk that was there is not mounted. Mount it; if a new one has replaced it, \
-                 add --force",
+                 add --replace",
             ));
         }
 
@@ -159,10 +168,10 @@ impl Store {
                 .map_err(|error| refusal(&error.to_string()))?,
         };
         let id = shared
-            .accept_marker(marked, &list, force)
+            .accept_marker(marked, &list, takes_over)
             .map_err(refusal)?;
         let disk = shared.start_disk(id, setting)?;
-        disk.condition.lock().is_taken_over = force;
+        disk.condition.lock().is_taken_over = takes_over;
         disk.probe_first(shared.probe_context())
             .map_err(|error| refusal(&error.to_string()))?;
 
@@ -440,8 +449,8 @@ impl Shared {
         };
         if owner.node != me.node && !may_inherit {
             return Err(
-                "it has the files of another node; `disk add --force` keeps those that this node \
-                 knows, and deletes the others",
+                "it has the files of another node; `disk add --take-over` keeps those that this \
+                 node knows, and deletes the others",
             );
         }
         Ok(marked.id)

@@ -134,7 +134,7 @@ impl Machine {
 
     fn add(&self, number: usize, limit: u64) -> Result<(), DiskError> {
         self.store()
-            .add_disk(&setting(&self.mounts, number, limit), false)
+            .add_disk(&setting(&self.mounts, number, limit), Addition::Plain)
     }
 
     async fn name(&self, seed: u8, bytes: &[u8]) {
@@ -538,18 +538,20 @@ async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_th
     stranger.store.attach_disks(&settings).unwrap();
     assert!(
         stranger.store.disks()[0].state == DiskState::Unmarked
-            && stranger.store.add_disk(&settings[0], true).is_err()
+            && stranger
+                .store
+                .add_disk(&settings[0], Addition::TakeOver)
+                .is_err()
     );
 
     let neighbour = Fixture::with(tempfile::tempdir().unwrap(), other_key.clone()).unwrap();
-    assert!(
-        neighbour
+    for addition in [Addition::Plain, Addition::Replace] {
+        let refusal = neighbour
             .store
-            .add_disk(&settings[0], false)
-            .unwrap_err()
-            .to_string()
-            .contains("another node")
-    );
+            .add_disk(&settings[0], addition)
+            .unwrap_err();
+        assert!(refusal.to_string().contains("another node"));
+    }
 
     let machine = Machine::start(
         Fixture::with(tempfile::tempdir().unwrap(), other_key).unwrap(),
@@ -587,7 +589,10 @@ async fn an_empty_data_folder_deletes_no_file_of_its_disks_until_it_has_taken_th
         machine.store().disks()[0].is_inherited,
         "all open networks look the same"
     );
-    machine.store().add_disk(&settings[0], true).unwrap();
+    machine
+        .store()
+        .add_disk(&settings[0], Addition::TakeOver)
+        .unwrap();
     eventually("only the file without a record is deleted", || {
         machine.found() == 2 && machine.listed() == [2, 0]
     })
@@ -646,11 +651,9 @@ async fn a_disk_that_is_away_is_neither_replaced_nor_removed_and_one_that_has_ju
     })
     .await;
     let remove = || machine.store().remove_disk(&machine.path(0), false);
-    assert!([machine.add(0, MIB), remove()].iter().all(|result| {
-        result
-            .as_ref()
-            .is_err_and(|error| error.to_string().contains("--force"))
-    }));
+    for (result, remedy) in [(machine.add(0, MIB), "--replace"), (remove(), "--force")] {
+        assert!(result.unwrap_err().to_string().contains(remedy));
+    }
 
     // Without its turns, the store does not learn of the files that return.
     machine.end_turns().await;
@@ -749,7 +752,7 @@ async fn a_shard_counts_again_when_its_disk_returns_and_when_a_new_database_take
     machine.store().on_all_records();
     machine
         .store()
-        .add_disk(&setting(&machine.mounts, 0, 64 * MIB), true)
+        .add_disk(&setting(&machine.mounts, 0, 64 * MIB), Addition::TakeOver)
         .unwrap();
     eventually("it is found by its label", || coded.is_at(&machine.fixture)).await;
 }

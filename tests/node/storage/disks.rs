@@ -91,7 +91,8 @@ fn a_lost_disk_is_named_by_doctor_rebuilt_from_other_nodes_and_replaced() {
     assert_eq!(fs::read_dir(&disks[0]).unwrap().count(), 0);
 
     run(at(&nodes[0]), &["disk", "add", &disks[0]]).expect(4);
-    run(at(&nodes[0]), &["disk", "add", &disks[0], "--force"]).expect(0);
+    run(at(&nodes[0]), &["disk", "add", &disks[0], "--take-over"]).expect(4);
+    run(at(&nodes[0]), &["disk", "add", &disks[0], "--replace"]).expect(0);
     run(at(&nodes[0]), &["disk", "rm", &disks[1]]).expect(0);
     assert_eq!(
         run(at(&nodes[0]), &["disk", "ls", "--json"]).json()[&disks[0]]["files"],
