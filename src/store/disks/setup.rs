@@ -90,7 +90,8 @@ impl Store {
         let shared = &self.shared;
         let _changing = shared.disks.changing.lock();
         let remembered = shared.read_list()?;
-        let list = shared.identify_disks(settings, &remembered)?;
+        let mut list = shared.identify_disks(settings, &remembered)?;
+        keep_limits(&mut list, &remembered);
 
         for (id, setting) in &list {
             let disk = shared.start_disk(*id, setting)?;
@@ -519,6 +520,24 @@ impl Shared {
         write().map_err(|error| {
             DiskError::new(&self.folder.dir, format!("cannot write {LIST}: {error}"))
         })
+    }
+}
+
+/// Gives each disk in `list` for which the settings name no size the one that the node remembers.
+/// A size of 0 only marks a removal, and is not kept.
+fn keep_limits(list: &mut List, remembered: &List) {
+    for (id, disk) in list {
+        let known = remembered.get(id).and_then(|known| known.limit);
+        let Some(known) = known.filter(|limit| *limit > 0) else {
+            continue;
+        };
+        let limit = *disk.limit.get_or_insert(known);
+        if limit != known {
+            tracing::warn!(
+                disk = %disk.path.display(),
+                "--disk changes the size of a disk from {known} to {limit} bytes"
+            );
+        }
     }
 }
 

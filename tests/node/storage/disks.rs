@@ -240,3 +240,21 @@ fn a_backup_is_restored_onto_several_disks() {
     );
     assert_eq!(node.status()["damage"]["missing"], 0);
 }
+
+#[test]
+fn the_size_of_a_disk_outlasts_a_restart_unless_the_settings_name_another() {
+    let _world = virtual_time();
+    let (_parent, [disk]) = folders();
+    let mut node = Node::locked_with(&["--disk", &disk]);
+    let limit = |node: &Node| node.status()["disks"][&disk]["limit"].as_u64();
+    run(at(&node), &["disk", "add", &format!("{disk}=5GB")]).expect(0);
+    node.server.kill();
+    node.restart();
+    assert_eq!(limit(&node), Some(5_000_000_000));
+
+    node.server.kill();
+    node.restart_with(&["--disk", &format!("{disk}=7GB")]);
+    assert_eq!(limit(&node), Some(7_000_000_000));
+    run(at(&node), &["disk", "add", &disk]).expect(0);
+    assert_eq!(limit(&node), None);
+}
