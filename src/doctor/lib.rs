@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use awc::ClientResponse;
 use awc::http::header;
+use gossip_cdn_client::client::printable;
 use gossip_cdn_client::{Client, Error};
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_schema::buckets::import::ImportsResponse;
@@ -245,6 +246,7 @@ async fn inspect(client: &Client, observer: Observer, stored: Storage) -> Vec<Fi
     findings.extend(check_exposure(&status));
     findings.extend(check_root_key(&status));
     findings.extend(check_plain_keys(&status));
+    findings.extend(check_proxies(&status));
     findings.extend(check_jobs(&status));
     findings.push(check_backup(&status, stored));
     findings
@@ -486,6 +488,21 @@ fn check_plain_keys(status: &StatusResponse) -> Option<Finding> {
     let remedy =
         "give the node a certificate, or put it behind a TLS proxy, and have clients use https://";
     Some(Finding::warning("access", detail, remedy))
+}
+
+/// Warns if requests arrive through a proxy that the node does not trust to name the client.
+fn check_proxies(status: &StatusResponse) -> Option<Finding> {
+    if status.untrusted_proxies.is_empty() {
+        return None;
+    }
+    let detail = format!(
+        "requests are forwarded by {}, so all those clients have one address in logs, limits and \
+         policies",
+        printable(&status.untrusted_proxies.join(", "))
+    );
+    let remedy = "if that is your proxy, restart the node with --trusted-proxy and its address: \
+                  see docs/proxies.md";
+    Some(Finding::warning("proxy", detail, remedy))
 }
 
 /// Compares this machine's clock with the node's. Both are given as the time since 1970.

@@ -56,6 +56,7 @@ use gossip_cdn_server::events::Streams;
 use gossip_cdn_server::preconditions::preconditions_of;
 use gossip_cdn_server::request::metrics::RequestMetrics;
 use gossip_cdn_server::timeout::ClientTimeout;
+use gossip_cdn_server::transport::UntrustedProxies;
 use gossip_cdn_server::{assets, endpoints, problem, request};
 use gossip_cdn_service::Error;
 use gossip_cdn_service::jobs::JobStates;
@@ -91,6 +92,8 @@ pub struct State {
     pub streams: Streams,
     /// The counts of the requests to all APIs.
     pub requests: RequestMetrics,
+    /// The addresses that forward requests without `--trusted-proxy`.
+    pub untrusted_proxies: UntrustedProxies,
     certificate_expiry: CertificateExpiry,
     /// Counts the uploads and messages that were aborted because they arrived too slowly.
     bodies_stalled: Counter,
@@ -112,6 +115,7 @@ impl State {
             strangers: Arc::default(),
             streams: Streams::default(),
             requests: RequestMetrics::default(),
+            untrusted_proxies: UntrustedProxies::default(),
             certificate_expiry,
             bodies_stalled: Counter::default(),
             prepared: PreparedResponses::new(),

@@ -81,6 +81,10 @@ pub struct StatusResponse {
     pub may_write: bool,
     /// The number of requests whose access key was sent over a network without encryption.
     pub plain_keys: u64,
+    /// The private addresses that keep forwarding requests, although `--trusted-proxy` does not
+    /// name them. Only an admin sees them.
+    #[serde(default)]
+    pub untrusted_proxies: Vec<String>,
     /// Whether a TLS certificate that the node should have for its clients is missing or has
     /// expired.
     pub lacks_certificate: bool,

@@ -40,7 +40,7 @@ use self::log::Outcome;
 pub(crate) use self::log::RateLimit;
 pub use self::log::{AUDIT, Action, loggable_path};
 use self::metrics::{Recorder, RequestKind, SentBytes};
-use self::proxies::TrustedProxies;
+use self::proxies::{TrustedProxies, UntrustedProxies};
 pub use self::response_body::ResponseBody;
 use self::tap::{CacheResult, Finished, Tap, Tapped};
 use crate::pool::{Client, Permit};
@@ -298,10 +298,15 @@ pub async fn observe<B: MessageBody + Unpin + 'static>(
 
 /// Gives a new request its [`Details`]. It counts as anonymous until an API identifies its client.
 fn attach_details(request: &ServiceRequest, id: Option<String>) {
-    let address = request
-        .app_data::<TrustedProxies>()
-        .unwrap_or(&TrustedProxies::default())
-        .client_of(request.head());
+    let no_proxies = TrustedProxies::default();
+    let proxies = request.app_data().unwrap_or(&no_proxies);
+    let address = proxies.client_of(request.head());
+    // The requests of peers have no id. They may pass on the headers of a visitor.
+    if id.is_some()
+        && let Some(untrusted) = request.app_data::<UntrustedProxies>()
+    {
+        untrusted.observe(request.head(), proxies);
+    }
     let connection = request.conn_data::<Rc<Connection>>();
     let sender = Sender {
         address,

@@ -9,7 +9,7 @@ use gossip_cdn_platform::address::is_private;
 use gossip_cdn_platform::stream::Stream;
 
 use crate::request::proxies::scheme_of;
-pub use crate::request::proxies::{AddressRange, TrustedProxies};
+pub use crate::request::proxies::{AddressRange, TrustedProxies, UntrustedProxies};
 use crate::request::sender_of;
 
 /// Marks a connection that uses TLS.

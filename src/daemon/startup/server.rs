@@ -241,6 +241,7 @@ impl Shared {
             .app_data(Data::clone(&self.https))
             .app_data(self.uplink.clone())
             .app_data(self.proxies.clone())
+            .app_data(self.state.untrusted_proxies.clone())
             .app_data(Data::clone(&self.state))
             .app_data(self.state.requests.recorder());
     }

@@ -52,6 +52,7 @@ pub(crate) async fn status(
         cache,
         scrub: super::scrub::describe(state.scrub.state()),
         jobs: state.jobs.all(),
+        untrusted_proxies: state.untrusted_proxies.addresses(),
     };
     let response = service
         .status(&ready, &state.strangers, surroundings)

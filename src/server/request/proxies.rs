@@ -4,11 +4,24 @@
 //! Only the entries that trusted proxies have added are reliable. So the client is the rightmost
 //! hop that is not a trusted proxy.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
 
 use actix_web::dev::RequestHead;
 use actix_web::http::header::{self, HeaderMap};
+use gossip_cdn_platform::address::is_private;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// How many forwarded requests make an address count as a proxy; a guess.
+const REQUESTS_OF_PROXY: u32 = 10;
+/// How long such an address is remembered after its last forwarded request.
+const PROXY_MEMORY: Duration = Duration::from_hours(1);
+/// The most such addresses that are remembered.
+const MAX_UNTRUSTED: usize = 16;
 
 /// A range of addresses, written as `ADDRESS` or `ADDRESS/BITS`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,6 +147,64 @@ impl TrustedProxies {
 
     fn trusts(&self, address: IpAddr) -> bool {
         self.0.iter().any(|range| range.contains(address))
+    }
+}
+
+/// The addresses that forward requests although they are not [`TrustedProxies`], so that `doctor`
+/// can name them. Clones share the list.
+///
+/// Only loopback and private addresses count. Anybody can send such a header, and a stranger must
+/// not be able to make `doctor` advise trust in a public address.
+#[derive(Debug, Clone, Default)]
+pub struct UntrustedProxies(Arc<Mutex<BTreeMap<IpAddr, Forwarded>>>);
+
+/// The forwarded requests of one address.
+#[derive(Debug)]
+struct Forwarded {
+    requests: u32,
+    last: Instant,
+}
+
+impl UntrustedProxies {
+    /// Counts a request if its peer names another client, and is not `trusted` to.
+    pub(crate) fn observe(&self, request: &RequestHead, trusted: &TrustedProxies) {
+        let headers = &request.headers;
+        if !headers.contains_key(header::X_FORWARDED_FOR)
+            && !headers.contains_key(header::FORWARDED)
+        {
+            return;
+        }
+        let Some(peer) = request.peer_addr.map(|peer| peer.ip().to_canonical()) else {
+            return;
+        };
+        if trusted.trusts(peer) || !(peer.is_loopback() || is_private(peer)) {
+            return;
+        }
+
+        let now = Instant::now();
+        let mut proxies = self.0.lock();
+        proxies.retain(|_, forwarded| now - forwarded.last < PROXY_MEMORY);
+        if let Some(forwarded) = proxies.get_mut(&peer) {
+            forwarded.requests = forwarded.requests.saturating_add(1);
+            forwarded.last = now;
+        } else if proxies.len() < MAX_UNTRUSTED {
+            let first = Forwarded {
+                requests: 1,
+                last: now,
+            };
+            proxies.insert(peer, first);
+        }
+    }
+
+    /// Returns the addresses from which forwarded requests keep arriving.
+    pub fn addresses(&self) -> Vec<String> {
+        let mut addresses = Vec::new();
+        for (address, forwarded) in self.0.lock().iter() {
+            if forwarded.requests >= REQUESTS_OF_PROXY && forwarded.last.elapsed() < PROXY_MEMORY {
+                addresses.push(address.to_string());
+            }
+        }
+        addresses
     }
 }
 

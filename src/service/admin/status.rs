@@ -38,6 +38,8 @@ pub struct StatusContext {
     pub scrub: ScrubResponse,
     /// The states of the background jobs, by their names.
     pub jobs: BTreeMap<String, JobState>,
+    /// The addresses that forward requests without being trusted to name the client.
+    pub untrusted_proxies: Vec<String>,
 }
 
 impl Service {
@@ -80,6 +82,11 @@ impl Service {
             incarnation: status.incarnation,
             may_write: surroundings.may_write,
             plain_keys: self.auth.plain_keys.get(),
+            untrusted_proxies: if surroundings.is_admin {
+                surroundings.untrusted_proxies
+            } else {
+                Vec::new()
+            },
             lacks_certificate: surroundings
                 .certificate_expiry
                 .is_some_and(|expiry| expiry <= self.now()),

@@ -5,7 +5,9 @@ use std::path::Path;
 use gossip_cdn_cluster::{Node, ROOT, Start, eventually, key_id, root_key_variables, send_raw};
 use serde_json::{Value, json};
 
+use super::closed::run;
 use super::pools::{begin, metric, send_on, status};
+use crate::virtual_time;
 
 const GUESSER: &str = "x-forwarded-for: 192.0.2.1\r\n";
 
@@ -267,4 +269,19 @@ fn the_audit_log_says_what_was_shared_changed_or_unlocked() {
             .unwrap()
             .contains("secret-token")
     );
+}
+
+#[test]
+fn doctor_names_a_proxy_that_the_node_does_not_trust() {
+    let _world = virtual_time();
+    let forward = |node: &Node, requests: usize| {
+        for _ in 0..requests {
+            node.get_with("/app/file", &[("x-forwarded-for", "192.0.2.1")]);
+        }
+        run(node, &["doctor"]).contains("--trusted-proxy")
+    };
+    let node = Node::locked();
+    assert!(!forward(&node, 1) && forward(&node, 10));
+    let trusting = Node::locked_with(&["--trusted-proxy", "127.0.0.0/8"]);
+    assert!(!forward(&trusting, 20));
 }
