@@ -5,6 +5,7 @@
 //! 2. Whoever makes existing bytes public can read them afterwards. So that needs the read right
 //!    too, whether it is done with an ACL, a copy, a restore, or by removing the version that hides
 //!    an earlier one.
+//! 3. Nobody may give a public ACL to an object that a guard of its site covers.
 
 use gossip_cdn_protocol::model::grant::policy::{Action, Target, Truth};
 
@@ -37,7 +38,9 @@ impl Service {
         if !is_allowed {
             return Err(Denial::PublicUpload.into());
         }
-        check_public_name(&bucket.name)
+        check_public_name(&bucket.name)?;
+        self.encryption
+            .check_unguarded(&bucket.name, &bucket.config, key)
     }
 
     /// Checks that the principal may make the existing content of `key` public, which needs the

@@ -81,6 +81,25 @@ impl Encryption {
         Ok(())
     }
 
+    /// Fails if a guard of its site may cover the object `key` of the bucket `name`, so that the
+    /// object cannot have a public ACL.
+    pub(crate) fn check_unguarded(
+        &self,
+        name: &str,
+        config: &BucketConfig,
+        key: &str,
+    ) -> Result<(), Error> {
+        let Some(stored) = &config.site else {
+            return Ok(());
+        };
+        let prefixes = guarded_prefixes(&self.open_site(name, stored)?);
+        let folded = folded_key(key);
+        if prefixes.iter().any(|prefix| folded.starts_with(prefix)) {
+            return Err(public_under_guard(name, key));
+        }
+        Ok(())
+    }
+
     /// Returns the public prefixes of the bucket `name` that a guard of its site may cover.
     fn guarded_and_public(&self, name: &str, config: &BucketConfig) -> Vec<String> {
         // A site whose key is lost is not served.

@@ -201,6 +201,16 @@ impl TrashRestore<'_> {
             return Err(Error::BucketState(why.to_owned()));
         }
         drop_what_is_not_allowed(&config, object, warnings);
+        if object.acl == Some(Acl::PublicRead) {
+            let encryption = &self.service.encryption;
+            match encryption.check_unguarded(&object.bucket, &config, &object.key) {
+                Err(Error::BucketState(_)) => {
+                    object.acl = None;
+                    warnings.push("The file loses its public ACL, because it is guarded.".into());
+                }
+                verdict => verdict?,
+            }
+        }
         let standing = Standing::Current(now);
         let lifecycle = &config.lifecycle;
         if let Some((expiry, rule)) = lifecycle.expiry(&object.key, size, &object.tags, standing) {

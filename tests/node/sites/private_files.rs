@@ -236,3 +236,30 @@ fn private_files_needs_a_guard_that_knows_the_visitor_and_a_plain_bucket() {
         );
     }
 }
+
+#[test]
+fn a_guarded_file_gets_no_public_acl_in_any_way() {
+    let _world = virtual_time();
+    let node = node_with(FILMS, &["films/a"]);
+    upload_public(&node, "acl/gone", b"gone");
+    let acl = [("x-amz-user-agent", "test"), ("x-amz-acl", "public-read")];
+    let copy = [acl[0], acl[1], ("x-amz-copy-source", "/www/films/a")];
+    for (method, path, headers) in [
+        ("PUT", "/www/films/a?acl", &acl[..]),
+        ("PUT", "/www/films/a", &acl[..]),
+        ("PUT", "/www/Films/b", &acl[..]),
+        ("POST", "/www/films/a?uploads", &acl[..]),
+        ("PUT", "/www/films/copy", &copy[..]),
+    ] {
+        let text = node.ask_with(ROOT, method, path, headers, Some(b"")).text();
+        assert!(text.contains("both guarded and public"), "{path}: {text}");
+    }
+    assert_eq!(node.get("/www/films/a").status, 401);
+
+    node.ask(ROOT, "DELETE", "/www/acl/gone");
+    let rules = format!("{FILMS}, {}", FILMS.replace("/films/", "/acl/"));
+    node.apply_site("www", &site_with(&rules));
+    let restored = admin(&node, &["trash", "restore", "www/acl/gone"]).expect(0);
+    assert!(restored.said.contains("loses its public ACL"));
+    assert_eq!(node.get("/www/acl/gone").status, 401);
+}
