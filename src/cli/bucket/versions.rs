@@ -3,6 +3,7 @@
 
 use awc::http::Method;
 use clap::Args;
+use gossip_cdn_platform::process;
 use gossip_cdn_schema::buckets::RestoreResponse;
 use gossip_cdn_schema::plural::counted;
 use jiff::Timestamp;
@@ -12,7 +13,8 @@ use serde_json::json;
 
 use super::{name, read_or_change_settings};
 use crate::Connection;
-use crate::client::with_query;
+use crate::client::{Client, with_query};
+use crate::credentials::confirming;
 use crate::error::CommandError;
 use crate::files::key_ref::KeyRef;
 use crate::screen::{Screen, printable};
@@ -71,6 +73,9 @@ pub(super) struct RestoreArgs {
     /// Only say how many files would change
     #[arg(long)]
     dry_run: bool,
+    /// Do not ask before deleting files. A script needs this only if no file would be left
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -122,29 +127,17 @@ pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(
         folder,
         at,
         dry_run,
+        mut yes,
         connection,
     } = arguments;
     let client = connection.client().await?;
-    let path = format!("/-/buckets/{}/restore", folder.bucket);
-
-    // Each request restores one page of keys, and returns the cursor of the next page.
-    let mut cursor = Some(String::new());
-    let mut restored = 0;
-    let mut deleted = 0;
-    while cursor.is_some() {
-        let query = [
-            ("prefix", Some(folder.prefix())),
-            ("at", Some(at.to_string())),
-            ("after", cursor),
-            ("dry_run", Some(dry_run.to_string())),
-        ];
-        let page: RestoreResponse = client
-            .change(Method::POST, &with_query(&path, &query))
-            .await?;
-        restored += page.restored;
-        deleted += page.deleted;
-        cursor = page.next;
+    if !dry_run && !yes && process::is_input_terminal() {
+        yes = ask_about_deletes(screen, &client, &folder, at).await?;
     }
+    let client = confirming(client, yes);
+    let RestoreResponse {
+        restored, deleted, ..
+    } = restore_all_pages(&client, &folder, at, dry_run).await?;
 
     let files = counted(restored, "file");
     let changes = if dry_run {
@@ -156,4 +149,61 @@ pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(
         &json!({ "at": at.to_string(), "restored": restored, "deleted": deleted }),
         &format!("back to {at}: {changes} that did not exist then"),
     )
+}
+
+/// Asks the user if a restore would delete files, and returns whether there was a question. Fails
+/// if the user declines.
+async fn ask_about_deletes(
+    screen: &Screen,
+    client: &Client,
+    folder: &KeyRef,
+    at: Timestamp,
+) -> Result<bool, CommandError> {
+    let is_dry_run = true;
+    let plan = restore_all_pages(client, folder, at, is_dry_run).await?;
+    if plan.deleted == 0 {
+        return Ok(false);
+    }
+    let question = format!(
+        "Restore {} in {folder}, and delete {} without a version from {at}?",
+        counted(plan.restored, "file"),
+        counted(plan.deleted, "file")
+    );
+    if screen.confirm(&printable(&question)) {
+        return Ok(true);
+    }
+    Err(CommandError::Usage(printable(&format!(
+        "nothing was changed in {folder}; `gossip-cdn ls --versions` shows the times of its \
+         versions"
+    ))))
+}
+
+/// Sends one request for each page of the folder's keys, and returns the sums of their results.
+async fn restore_all_pages(
+    client: &Client,
+    folder: &KeyRef,
+    at: Timestamp,
+    is_dry_run: bool,
+) -> Result<RestoreResponse, CommandError> {
+    let path = format!("/-/buckets/{}/restore", folder.bucket);
+    let mut total = RestoreResponse {
+        restored: 0,
+        deleted: 0,
+        next: Some(String::new()),
+    };
+    while total.next.is_some() {
+        let query = [
+            ("prefix", Some(folder.prefix())),
+            ("at", Some(at.to_string())),
+            ("after", total.next),
+            ("dry_run", Some(is_dry_run.to_string())),
+        ];
+        let page: RestoreResponse = client
+            .change(Method::POST, &with_query(&path, &query))
+            .await?;
+        total.restored += page.restored;
+        total.deleted += page.deleted;
+        total.next = page.next;
+    }
+    Ok(total)
 }

@@ -8,6 +8,7 @@ use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_schema::blobs::written;
 use gossip_cdn_schema::buckets::{ObjectVersionResponse, ObjectVersionsResponse, RestoreResponse};
 use gossip_cdn_schema::time::parse_rfc3339;
+use gossip_cdn_service::admin::consequences::Naming;
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::buckets::versions::Reverted;
@@ -200,7 +201,8 @@ pub(crate) struct RestoreQuery {
         (status = 200, description = "One step is done", body = RestoreResponse),
         (
             status = 409,
-            description = "The bucket does not keep versions",
+            description = "The bucket does not keep versions, or the first step would leave no \
+                           file and lacks the header `Confirm`",
             content_type = "application/problem+json",
         ),
     ),
@@ -225,7 +227,7 @@ pub(crate) async fn restore_folder(
         next,
     } = service
         .revert(
-            &auth::principal(&request),
+            &auth::consent_naming(&request, Naming::Nothing),
             &name,
             &query.prefix,
             &query.after,

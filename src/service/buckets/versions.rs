@@ -13,11 +13,13 @@ use gossip_cdn_protocol::model::object::edit::{Annotation, Edit, EditKind};
 use gossip_cdn_protocol::model::object::lock::{Clearance, LockMode};
 use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
 use gossip_cdn_protocol::{BlobId, Payload, Stamp, StoreError, Version, WallTime};
+use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::request::{AUDIT, Sender};
 use gossip_cdn_store::{KeyQuery, ListedObject, RECORD_OVERHEAD, VersionPage};
 
 use super::{Bucket, Buckets, RequiredBucket};
+use crate::admin::consequences::{Consent, Consequence, Effect, Topic};
 use crate::auth::{Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
@@ -352,16 +354,17 @@ impl Service {
     /// The page begins after the key `after`. A dry run only counts the changes.
     ///
     /// A revert only adds versions and delete markers, so it can be undone in the same way. No
-    /// bytes are copied.
+    /// bytes are copied. A first page that would leave no file needs `consent`.
     pub async fn revert(
         &self,
-        author: &Principal,
+        consent: &Consent,
         bucket: &str,
         prefix: &str,
         after: &str,
         at: WallTime,
         is_dry_run: bool,
     ) -> Result<Reverted, Error> {
+        let author = &consent.author;
         let folder = Resource::Listing(self.buckets.owner, bucket, prefix);
         for action in [
             policy::Action::ListBucketVersions,
@@ -384,6 +387,10 @@ impl Service {
             .versions(&freshness, bucket, query, None)
             .await?;
         let bucket = self.versioned_bucket(&freshness, bucket).await?;
+        if after.is_empty() && !is_dry_run {
+            let emptying = self.emptying_by_revert(&bucket, prefix, &page, at)?;
+            self.accept(consent, Vec::from_iter(emptying))?;
+        }
 
         // Each key has exactly one latest version.
         let keys = page
@@ -409,6 +416,43 @@ impl Service {
             }
         }
         Ok(reverted)
+    }
+
+    /// Returns the consequence of a revert whose first page deletes files and leaves none. That
+    /// usually means a wrong time, or one whose versions have expired.
+    fn emptying_by_revert(
+        &self,
+        bucket: &Bucket,
+        prefix: &str,
+        page: &VersionPage,
+        at: WallTime,
+    ) -> Result<Option<Consequence>, Error> {
+        let mut deleted = 0_u64;
+        for (latest, _) in page.versions.iter().filter(|(_, is_latest)| *is_latest) {
+            match self.plan_revert(bucket, &latest.key, at)? {
+                Some(EditKind::Mark) => deleted += 1,
+                None if latest.is_marker => {}
+                Some(_) | None => return Ok(None),
+            }
+        }
+        if deleted == 0 {
+            return Ok(None);
+        }
+
+        let path = format!("{}/{prefix}", bucket.name);
+        let files = counted(deleted, "file");
+        let extent = if page.next.is_some() {
+            format!("the first {files} in {path}, and perhaps all others")
+        } else {
+            format!("everything in {path} ({files})")
+        };
+        let time = rfc3339(at);
+        Ok(Some(Consequence {
+            effect: Effect::Deletes,
+            topic: Topic::Protection,
+            path,
+            text: format!("deletes {extent}, because none of them has a version from {time}"),
+        }))
     }
 
     /// Puts one key back to its state at the time `at`, unless this is a dry run. Returns the

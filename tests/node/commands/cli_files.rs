@@ -421,3 +421,21 @@ fn put_deletes_nothing_that_it_has_skipped_and_its_dry_run_changes_nothing() {
         ]
     );
 }
+
+#[test]
+fn a_restore_that_would_delete_everything_needs_a_confirmation() {
+    let _world = virtual_time();
+    let node = filled();
+    command(&node, "bucket set files --keep-versions 30d", 0);
+    let restore = "bucket restore files/a --at 2001-01-01T00:00Z";
+    let refusal = command(&node, restore, 4).said;
+    assert!(refusal.contains("deletes everything in files/a/ (2 files)"));
+    node.as_admin("POST", "/-/buckets/files/restore?at=2001-01-01T00:00:00Z")
+        .problem(409);
+    command(&node, &format!("{restore} --dry-run"), 0);
+    assert_eq!(names(&node, "ls -r files"), ["a/1", "a/b/2", "ab", "c"]);
+
+    command(&node, &format!("{restore} --yes"), 0);
+    assert_eq!(names(&node, "ls -r files"), ["ab", "c"]);
+    command(&node, restore, 0);
+}

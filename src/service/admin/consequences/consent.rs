@@ -31,6 +31,8 @@ pub enum Naming {
     File,
     /// It is a file, and asks to remove what that lacks. This names no link and no restriction.
     PruningFile,
+    /// It sets a value that does not show its danger, so each consequence needs a confirmation.
+    Nothing,
 }
 
 /// What the author of one request agrees to, and the consequences that were accepted so far.
@@ -59,6 +61,7 @@ impl Naming {
             return true;
         }
         let unnamed: &[Topic] = match self {
+            Self::Nothing => return false,
             Self::Everything => &[],
             Self::Settings => &[Topic::Link, Topic::AccessLog, Topic::Guard],
             Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny],
