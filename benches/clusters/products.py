@@ -166,7 +166,7 @@ class Nodes(Product):
             [node.authority for node in self.cluster.nodes],
         )
         if len(self.nodes) > self.copies:
-            self.nodes[0].output("settings", f"copies={self.copies}")
+            self.nodes[0].output("settings", f"copies={self.copies}", "--yes")
             wait_until(
                 "the setting has spread",
                 lambda: all(

@@ -15,7 +15,7 @@ use gossip_cdn_schema::trash::TrashSettings;
 use serde_json::{Value, json};
 
 use super::client::{Client, with_query};
-use super::credentials::owner_client_for;
+use super::credentials::{confirming, owner_client_for};
 use super::error::{CommandError, Tally};
 use super::health::{MAKE_ROOM, describe_stall, storage_if_quick};
 use super::network::NamedMembers;
@@ -36,6 +36,9 @@ pub struct SettingsArgs {
     /// trash=off: how long the files that are deleted or overwritten from now on can be restored
     #[arg(value_name = "NAME=VALUE", value_parser = parse_setting)]
     changes: Vec<(&'static str, Option<String>)>,
+    /// Do not ask before keeping only one copy of each file
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -136,9 +139,10 @@ async fn change_settings(
 pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcome {
     let SettingsArgs {
         changes,
+        yes,
         connection,
     } = arguments;
-    let client = connection.owner().await?;
+    let client = confirming(connection.owner().await?, yes);
     change_settings(&client, &changes).await?;
     let placement: Verbatim<PlacementResponse> = client.json("/-/placement").await?;
 

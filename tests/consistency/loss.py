@@ -111,7 +111,7 @@ def main():
     for size, lose in (5, destroy_two_of_five), (1, remove_block_folder):
         print(lose.__name__.replace("_", " "))
         with Cluster(network.add_hosts(size), binary) as cluster, prometheus(cluster):
-            cluster.nodes[0].output("settings", f"copies={min(size, 2)}")
+            cluster.nodes[0].output("settings", f"copies={min(size, 2)}", "--yes")
             fill(cluster)
             check_dashboard()
             lose(cluster)

@@ -182,7 +182,7 @@ class Multipart(WithBucket):
     def test_a_node_that_is_drained_refuses_an_upload_before_its_parts(self):
         self.alone()
         self.begin()
-        self.a.ask("POST", "/-/placement?copies=1")
+        self.a.output("data", "settings", "copies=1", "--yes")
         self.a.ask("POST", "/-/placement?drain=true")
         self.refused("InsufficientStorage", self.begin)
         self.refused("InsufficientStorage", self.part, node=self.a, number=1, body=LARGE[: 2 * MIB])

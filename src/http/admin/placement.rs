@@ -2,15 +2,16 @@
 //! and drain this node (move its data to other nodes).
 
 use actix_web::web::{Data, Query};
-use actix_web::{HttpResponse, get, post};
+use actix_web::{HttpRequest, HttpResponse, get, post};
 use gossip_cdn_protocol::model::layout::{LayoutChange, SettingsChange};
 use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_service::Service;
+use gossip_cdn_service::admin::consequences::Naming;
 use serde::Deserialize;
 
 use crate::auth::may::{MayAdmin, MayReadNode, Membership};
 use crate::errors::{HttpError, bad_query};
-use crate::uncached_json;
+use crate::{auth, uncached_json};
 
 /// What to change.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -70,7 +71,8 @@ pub(crate) async fn placement(
         ),
         (
             status = 409,
-            description = "A drain would retire the only data folder that has the network secret",
+            description = "A drain would retire the only data folder that has the network secret, \
+                           or `copies=1` lacks the header `Confirm`",
             content_type = "application/problem+json",
         ),
     ),
@@ -78,6 +80,7 @@ pub(crate) async fn placement(
 #[post("/-/placement")]
 pub(crate) async fn change_placement(
     _may: MayAdmin<Membership>,
+    request: HttpRequest,
     query: Query<PlacementQuery>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
@@ -104,6 +107,7 @@ pub(crate) async fn change_placement(
             return Err(bad_query(detail).into());
         }
     };
-    service.change_layout(change).await?;
+    let consent = auth::consent_naming(&request, Naming::Nothing);
+    service.change_layout(&consent, change).await?;
     Ok(uncached_json(service.placement().await?))
 }

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use gossip_cdn_protocol::io::{CallError, ForgetError, MemberView};
 use gossip_cdn_protocol::model::admission;
-use gossip_cdn_protocol::model::layout::LayoutChange;
+use gossip_cdn_protocol::model::layout::{LayoutChange, SettingsChange};
 use gossip_cdn_protocol::model::member::is_base_url;
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::{Member, MemberState, NodeId};
 use gossip_cdn_schema::members::MemberResponse;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::before;
+use super::consequences::{Consent, Consequence, Effect, Topic};
 use crate::network::is_answering;
 use crate::{Error, Service};
 
@@ -106,11 +108,43 @@ impl Service {
 
     /// Changes the replication settings of the network, or drains this node. Refuses a drain that
     /// would lose the network secret.
-    pub async fn change_layout(&self, change: LayoutChange) -> Result<(), Error> {
-        if matches!(change, LayoutChange::Drain(true)) {
-            self.check_drain_keeps_secret().await?;
+    pub async fn change_layout(
+        &self,
+        consent: &Consent,
+        change: LayoutChange,
+    ) -> Result<(), Error> {
+        match change {
+            LayoutChange::Settings(settings) => {
+                let loss = self.loss_of_redundancy(settings).await?;
+                self.accept(consent, Vec::from_iter(loss))?;
+            }
+            LayoutChange::Drain(true) => self.check_drain_keeps_secret().await?,
+            LayoutChange::Drain(false) => {}
         }
         Ok(self.driver.change_layout(change).await?)
+    }
+
+    /// Returns the consequence of a change that leaves a single copy of each file.
+    async fn loss_of_redundancy(
+        &self,
+        change: SettingsChange,
+    ) -> Result<Option<Consequence>, Error> {
+        let current = self.driver.placement().await?.settings;
+        let copies = change.copies.unwrap_or(current.copies);
+        let ends_redundancy = copies.number() == Some(1) && copies != current.copies;
+        // Nobody is asked about a change that the core refuses anyway.
+        let is_refused =
+            self.buckets.owner != OwnerId::FOUNDER || change.code.unwrap_or(current.code).is_some();
+        if !ends_redundancy || is_refused {
+            return Ok(None);
+        }
+        Ok(Some(Consequence {
+            effect: Effect::Ends,
+            topic: Topic::Protection,
+            path: String::new(),
+            text: "ends all copies of each file but one, so the loss of any disk loses files"
+                .to_owned(),
+        }))
     }
 
     /// Converts each view of a member to its entry in the API's response, in the same order.

@@ -25,7 +25,7 @@ fn a_node_is_not_drained_while_only_its_folder_has_the_secret() {
     let _world = virtual_time();
     let founder = Node::start(&["--closed"]);
     let mut member = founder.add_member(&[]);
-    closed::run(&founder, &["settings", "copies=1"]);
+    closed::run(&founder, &["settings", "copies=1", "--yes"]);
     assert!(closed::failure(&founder, &["drain", "--force"]).contains("gossip-cdn secret"));
     assert_eq!(founder.read("/-/placement").json()["draining"], false);
 

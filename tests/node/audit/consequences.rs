@@ -172,3 +172,21 @@ fn the_admin_of_a_bucket_uses_only_a_webhook_that_names_it() {
     done(node.as_admin("PUT", "/-/buckets/ann"));
     assert_eq!(point(&ann).status, 403);
 }
+
+#[test]
+fn keeping_a_single_copy_needs_a_confirmation() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let settings = |words: &[&str], code| {
+        run(at(&node), &[&["data", "settings"], words].concat()).expect(code)
+    };
+    settings(&["copies=2"], 0);
+    let refusal = settings(&["copies=1", "trash=off"], 4).said;
+    assert!(refusal.contains("the loss of any disk") && refusal.contains("--yes"));
+    node.as_admin("POST", "/-/placement?copies=1").problem(409);
+    let unchanged = settings(&[], 0);
+    assert!(unchanged.text().contains("copies=2") && !unchanged.text().contains("trash=off"));
+
+    settings(&["copies=1", "--yes"], 0);
+    assert!(settings(&["copies=1"], 0).text().contains("copies=1"));
+}

@@ -90,7 +90,7 @@ fn copies_come_back_after_a_loss_and_a_drain_ends_only_when_others_can_keep_them
             .contains("drained")
     );
     assert!(answer_to_head(&network.nodes[0], 2 * MIB).starts_with("HTTP/1.1 507"));
-    run(&network.nodes[0], &["settings", "copies=1"]);
+    run(&network.nodes[0], &["settings", "copies=1", "--yes"]);
     assert!(run(&network.nodes[0], &["drain"]).contains("can be shut down"));
     network.nodes[0].server.kill();
     assert!(

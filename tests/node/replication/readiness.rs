@@ -185,13 +185,9 @@ fn readiness_is_told_under_every_host_name_and_ends_with_a_drain() {
     check(200);
     node.get_with("/-/status", &[("host", "unknown.example")])
         .problem(421);
-    for change in ["copies=1", "drain=true"] {
-        assert_eq!(
-            node.post_with(&format!("/-/placement?{change}"), &[], b"")
-                .status,
-            200
-        );
-    }
+    run(&node, &["settings", "copies=1", "--yes"]);
+    let drain = node.post_with("/-/placement?drain=true", &[], b"");
+    assert_eq!(drain.status, 200);
     check(503);
     assert!(node.get("/readyz").problem(503).contains("drained"));
     run(&node, &["drain", "--undo"]);

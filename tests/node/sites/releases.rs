@@ -260,7 +260,7 @@ fn a_node_that_serves_a_release_can_be_drained() {
     eventually("it keeps the release", || {
         member.placement("kept") == founder.placement("kept")
     });
-    crate::access::closed::run(&founder, &["settings", "copies=1"]);
+    crate::access::closed::run(&founder, &["settings", "copies=1", "--yes"]);
     assert_eq!(
         member.as_admin("POST", "/-/placement?drain=true").status,
         200

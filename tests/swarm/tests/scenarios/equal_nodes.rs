@@ -153,7 +153,7 @@ pub(crate) fn await_copies(nodes: &[Node]) {
 
 pub(crate) fn set_copies(nodes: &[Node], copies: usize) {
     let setting = format!("copies={copies}");
-    output(&nodes[0], &format!("data settings {setting}"));
+    output(&nodes[0], &format!("data settings {setting} --yes"));
     for node in nodes {
         wait_until("the setting has spread", || {
             output(node, "data settings").contains(&setting)
