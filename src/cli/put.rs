@@ -8,7 +8,8 @@
 //! 3. The bytes are hashed while they are sent, and the result is compared with the hash that the
 //!    node reports.
 //! 4. A blob stores only the file's name, not its path. The path is printed next to the link on a
-//!    terminal and in JSON output. When the output is piped, each line has only the link.
+//!    terminal and in JSON output. When the output is piped, each line has only the link. A folder
+//!    with files in subfolders is refused, because they would lose their places.
 //!
 //! With `--to`, files go into a bucket and keep their folders: see [`folder`].
 
@@ -50,10 +51,11 @@ const COPIES_TIMEOUT: u64 = 30;
 /// Arguments of `put`.
 #[derive(Debug, Args)]
 pub struct PutArgs {
-    /// Files, folders (uploaded recursively, except hidden files), or - for standard input
+    /// Files, folders (without their hidden files), or - for standard input
     ///
-    /// A blob's file name is the last component of its path. On a terminal the path is printed
-    /// after each link, and --json includes it as "path"; piped output has only the links
+    /// A folder with subfolders needs --to. A blob's file name is the last component of its path.
+    /// On a terminal the path is printed after each link, and --json includes it as "path"; piped
+    /// output has only the links
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Upload into this folder of a bucket, and print one link. Files keep their paths relative to
@@ -250,7 +252,11 @@ pub(crate) async fn run(screen: &Screen, arguments: PutArgs) -> Outcome {
         .flat_map(|path| find_sources(path, arguments.name.as_deref(), &accepts));
 
     let tally = match &options.to {
-        None => upload_as_blobs(screen, &client, &options, sources).await?,
+        None => {
+            let sources = Vec::from_iter(sources);
+            check_no_subfolders(&sources)?;
+            upload_as_blobs(screen, &client, &options, sources.into_iter()).await?
+        }
         Some(to) => {
             // Walk all folders first, so that the filter has seen every special path.
             let sources = sources.collect::<Result<_, _>>()?;
@@ -288,6 +294,21 @@ fn check_paths(paths: &[PathBuf]) -> Result<(), CommandError> {
             ));
         }
         std::fs::metadata(path).map_err(|error| CommandError::of_file("read", path, &error))?;
+    }
+    Ok(())
+}
+
+/// Fails if a source is in a subfolder, whose name a blob cannot keep.
+fn check_no_subfolders(sources: &[Result<UploadSource, CommandError>]) -> Result<(), CommandError> {
+    for source in sources.iter().flatten() {
+        if let Some(path) = &source.relative_path
+            && source.relative_path != source.name
+        {
+            return Err(CommandError::Usage(printable(&format!(
+                "nothing was uploaded, because {path} would lose its folder. Add `--to \
+                 BUCKET/FOLDER` to keep the paths and get one link, or name the files themselves"
+            ))));
+        }
     }
     Ok(())
 }

@@ -439,3 +439,16 @@ fn a_restore_that_would_delete_everything_needs_a_confirmation() {
     assert_eq!(names(&node, "ls -r files"), ["ab", "c"]);
     command(&node, restore, 0);
 }
+
+#[test]
+fn put_does_not_flatten_a_folder() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let folder = Folder::with(&[("a.txt", "1"), ("b/a.txt", "2")]);
+    let put = format!("put {}", folder.path());
+    let refusal = command(&node, &put, 2).said;
+    assert!(refusal.contains("b/a.txt") && refusal.contains("--to"));
+    assert!(names(&node, "ls").is_empty());
+    command(&node, &format!("{put} --to box"), 0);
+    assert_eq!(names(&node, "ls -r box"), ["a.txt", "b/a.txt"]);
+}

@@ -61,8 +61,8 @@ fn a_file_a_folder_and_standard_input_are_put() {
     let folder = TempDir::new().unwrap();
     let files = [
         ("a.txt", "1"),
-        ("b/c/deep.txt", "22"),
-        ("b/été 夏.txt", "333"),
+        ("b.txt", "22"),
+        ("c été 夏.txt", "333"),
         ("z", ""),
     ];
     std::fs::create_dir_all(folder.path().join("b/c")).unwrap();
@@ -90,11 +90,7 @@ fn a_file_a_folder_and_standard_input_are_put() {
             text(&folder.path().join(name)),
             "the path it came from"
         );
-        assert_eq!(
-            entry["file_name"],
-            name.rsplit('/').next().unwrap(),
-            "a blob knows no folders"
-        );
+        assert_eq!(entry["file_name"], name);
         assert_eq!(
             node.get(&format!("/blobs/{}", entry["id"].as_str().unwrap()))
                 .text(),
@@ -260,34 +256,21 @@ fn a_folder_of_real_files_put_at_one_node_and_got_from_another_is_the_same() {
     let from = TempDir::new().unwrap();
     let into = TempDir::new().unwrap();
     collect(from.path());
-    let put = run(
-        at(&network.nodes[0]),
-        &[
-            "put",
-            &text(from.path()),
-            "--hidden",
-            "--json",
-            "--copies",
-            "2",
-            "--timeout",
-            "25",
-        ],
-    )
-    .expect(0);
+    let files = WalkDir::new(from.path())
+        .into_iter()
+        .flatten()
+        .filter(|entry| entry.file_type().is_file());
+    let paths = Vec::from_iter(files.map(|entry| text(entry.path())));
+    let mut words = vec!["put", "--json", "--copies", "2", "--timeout", "25"];
+    words.extend(paths.iter().map(String::as_str));
+    let put = run(at(&network.nodes[0]), &words).expect(0);
     let described: Vec<Value> = put
         .lines()
         .iter()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
     assert!(described.len() >= 200, "{}", described.len());
-    assert_eq!(
-        described.len(),
-        WalkDir::new(from.path())
-            .into_iter()
-            .flatten()
-            .filter(|entry| entry.file_type().is_file())
-            .count()
-    );
+    assert_eq!(described.len(), paths.len());
 
     let ids: Vec<&str> = described
         .iter()
