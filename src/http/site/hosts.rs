@@ -250,6 +250,12 @@ impl SiteBucket<'_> {
             Route::Redirect(..) | Route::Proxy(_) | Route::NotFound => path.clone(),
         };
         auth::check_fresh(request, Action::GetObject, target.resource()).await?;
+        let rule_error = with_asked(request, &name.host, |asked| {
+            rules.redirects.error_for(asked, &route).cloned()
+        });
+        if let Some(error) = rule_error {
+            return Err(Error::WrongRule(Box::new(error)));
+        }
 
         // A guard opens only the current object. Without this, the usual handling of a missing
         // file could show an earlier version of it, or a folder of its name.
