@@ -550,3 +550,29 @@ fn an_upload_by_a_link_must_match_its_content_md5() {
     assert_eq!(keys(&node), ["in/private.txt"]);
     assert_eq!(node.put_with(&path, &of_abc, b"abc").status, 201);
 }
+
+#[test]
+fn an_upload_link_stores_no_path_that_would_break_the_download_of_its_folder() {
+    let _world = virtual_time();
+    let node = filled(Node::locked());
+    let upload = |query: &str, name: &str| {
+        let visit = [("upload-visit", "the-only-visitor")];
+        node.put_with(&format!("/app/in/{name}{query}"), &visit, b"x")
+    };
+    let [blind, reading] =
+        [false, true].map(|read| create(&node, ROOT, json!({"quota": 1 << 20, "read": read})).0);
+    for name in ["a//b", "/a", &"a".repeat(256)] {
+        upload(&blind, name).problem(400);
+        upload(&reading, name).problem(400);
+    }
+    upload(&reading, "private.txt/x").problem(409);
+    assert_eq!(upload(&reading, "sub/x").status, 201);
+    // Whoever may not read learns nothing about the names of files.
+    for name in ["private.txt/x", "own", "own/x"] {
+        assert_eq!(upload(&blind, name).status, 201, "{name}");
+    }
+
+    let output = tempfile::tempdir().unwrap();
+    let get = ["get", "app/in/", "-o", output.path().to_str().unwrap()];
+    assert_eq!(run(at(&node), &get).expect(0).lines().len(), 5);
+}

@@ -10,6 +10,7 @@
 //!    its thumbnail.
 //! 4. The bytes that have arrived at one node, of all unfinished uploads by a link, must fit into
 //!    its remaining quota. So they cannot fill a disk, and an upload that stalls holds up no other.
+//! 5. An upload gets only a path that a file system can have, so its folder can be downloaded.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,6 +23,7 @@ use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::policy::{Action, Truth};
 use gossip_cdn_protocol::model::grant::stored_link::{LinkId, StoredLink};
 use gossip_cdn_protocol::model::object::{Object, THUMBNAIL_HEADERS};
+use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_schema::keys::base_name;
 use gossip_cdn_server::write_queue::Uploader;
 use gossip_cdn_store::record_cost;
@@ -42,6 +44,8 @@ const TRIES: u64 = 50;
 const RECHECK: Duration = Duration::from_secs(1);
 /// The fewest bytes in the secret of a visit, so that other visitors cannot guess it.
 const VISIT_MIN: usize = 16;
+/// The most bytes in the name of a file or a folder, in the common file systems.
+const NAME_MAX: usize = 255;
 
 /// The uploads by links that are in progress at this node.
 #[derive(Debug, Default)]
@@ -115,7 +119,7 @@ impl Service {
         chunks: impl Stream<Item = Result<Bytes, Error>> + Unpin,
     ) -> Result<String, Error> {
         // Check the request, and choose the file's name.
-        let link_id = self.upload_link_of(author, &object)?;
+        let (link_id, folder) = upload_link_of(author, self.buckets.owner, &object)?;
         self.settings.joining.check(Duty::Clients)?;
         clean_headers(&mut object)?;
         let incarnation = self
@@ -126,7 +130,8 @@ impl Service {
         // Check the name that the client has sent before it is changed. Otherwise a prefix could
         // move the file out of what a policy denies.
         self.blobs.authorize_upload(author, Some(&object))?;
-        object.key = self.key_for_link_upload(&object, may_read, visit)?;
+        object.key = self.key_for_link_upload(&object, folder, may_read, visit)?;
+        check_names(&object.key[folder.len()..])?;
         object.validate().map_err(Error::Object)?;
 
         // Count the arriving bytes against the quotas of the link and of the bucket.
@@ -182,18 +187,6 @@ impl Service {
             return Err(explain_taken_name(error));
         }
         Ok(key)
-    }
-
-    /// Returns the id of the author's link. Fails unless that link accepts the upload of `object`.
-    fn upload_link_of(&self, author: &Principal, object: &Object) -> Result<LinkId, Denial> {
-        let resource = Resource::Object(self.buckets.owner, &object.bucket, &object.key);
-        if let Some(link) = author.link()
-            && let Some(id) = link.uploads
-            && link.shared.opens(resource)
-        {
-            return Ok(id);
-        }
-        Err(author.refusal(Action::CreateObject))
     }
 
     /// Checks that the principal may create a link that accepts uploads into `shared`.
@@ -268,19 +261,25 @@ impl Service {
         Ok(bucket)
     }
 
-    /// Chooses a free key for an upload: the object's own key, or else its key in the client's
-    /// `visit`, or else its key in a new random visit.
+    /// Chooses a free key for an upload by a link to `folder`: the object's own key, or else its key
+    /// in the client's `visit`, or else its key in a new random visit.
     ///
     /// A link that does not allow reading never gets the object's own key, so that its holder
     /// cannot learn which names the files of other people have.
     fn key_for_link_upload(
         &self,
         object: &Object,
+        folder: &str,
         may_read: bool,
         visit: Option<&[u8]>,
     ) -> Result<String, Error> {
         let mut candidates = Vec::new();
         if may_read {
+            if self.is_below_file(&object.bucket, folder, &object.key)? {
+                let why = "A folder in this path has the name of an existing file. Choose another \
+                           name for the folder.";
+                return Err(Error::Conflict("not-a-folder", why.to_owned()));
+            }
             candidates.push(object.key.clone());
         }
         if let Some(visit) = visit {
@@ -288,19 +287,30 @@ impl Service {
                 let why = format!("Upload-Visit must have at least {VISIT_MIN} random characters.");
                 return Err(Error::Invalid("bad-header", why));
             }
-            candidates.push(key_of_visit(&object.key, may_read, visit));
+            candidates.push(key_of_visit(&object.key, folder, may_read, visit));
         }
         for key in candidates {
             let is_taken = self.buckets.object(&object.bucket, &key)?.is_some()
                 || self
                     .buckets
-                    .has_folder(&object.bucket, &format!("{key}/"))?;
+                    .has_folder(&object.bucket, &format!("{key}/"))?
+                || self.is_below_file(&object.bucket, folder, &key)?;
             if !is_taken {
                 return Ok(key);
             }
         }
         let new_visit: [u8; VISIT_MIN] = clock::random_bytes().map_err(Error::internal)?;
-        Ok(key_of_visit(&object.key, may_read, &new_visit))
+        Ok(key_of_visit(&object.key, folder, may_read, &new_visit))
+    }
+
+    /// Returns whether a file has the name of one of the folders between `folder` and `key`.
+    fn is_below_file(&self, bucket: &str, folder: &str, key: &str) -> Result<bool, Error> {
+        for (end, _) in key.match_indices('/') {
+            if end > folder.len() && self.buckets.object(bucket, &key[..end])?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Adds `cost` to the bytes that a link has used. Fails if that would exceed its quota.
@@ -357,6 +367,37 @@ impl Service {
     }
 }
 
+/// Returns the id and the folder of the author's link. Fails unless that link accepts the upload of
+/// `object`, whose key therefore begins with the folder.
+fn upload_link_of<'a>(
+    author: &'a Principal,
+    owner: OwnerId,
+    object: &Object,
+) -> Result<(LinkId, &'a str), Denial> {
+    let resource = Resource::Object(owner, &object.bucket, &object.key);
+    if let Some(link) = author.link()
+        && let Some(id) = link.uploads
+        && let Shared::Folder { prefix, .. } = &link.shared
+        && link.shared.opens(resource)
+    {
+        return Ok((id, prefix));
+    }
+    Err(author.refusal(Action::CreateObject))
+}
+
+/// Fails unless each part of the relative `path` can be the name of a file or a folder on a disk.
+fn check_names(path: &str) -> Result<(), Error> {
+    let is_name = |name: &str| !matches!(name, "" | "." | "..") && name.len() <= NAME_MAX;
+    if path.split('/').all(is_name) {
+        return Ok(());
+    }
+    let why = format!(
+        "The name of a file or a folder must have 1 to {NAME_MAX} bytes, and cannot be one or two \
+         dots. Remove any double slash, or choose another name."
+    );
+    Err(Error::Invalid("bad-name", why))
+}
+
 /// Removes `Cache-Control` from an upload's headers, and fails if any header remains that does not
 /// belong to a thumbnail.
 fn clean_headers(object: &mut Object) -> Result<(), Error> {
@@ -371,17 +412,16 @@ fn clean_headers(object: &mut Object) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the key that `key` gets in a visit: `in/upload-3f9a1c07b2e4/scan.pdf`. People who may
-/// read expect their file next to the others, so they get `in/3f9a1c-scan.pdf`.
-fn key_of_visit(key: &str, may_read: bool, visit: &[u8]) -> String {
-    let name = base_name(key);
-    let (folder, _) = key.split_at(key.len() - name.len());
+/// Returns the key that `key` gets in a visit to `folder`: `in/upload-3f9a1c07b2e4/tax/scan.pdf`.
+/// People who may read expect their file next to the others, so they get `in/tax/3f9a1c-scan.pdf`.
+fn key_of_visit(key: &str, folder: &str, may_read: bool, visit: &[u8]) -> String {
     // The hash keeps a visitor from choosing the folder of another one.
     let digits = ContentHash::of(visit).to_string();
     if may_read {
-        format!("{folder}{digits:.6}-{name}")
+        let (parent, name) = key.split_at(key.len() - base_name(key).len());
+        format!("{parent}{digits:.6}-{name}")
     } else {
-        format!("{folder}upload-{digits:.12}/{name}")
+        format!("{folder}upload-{digits:.12}/{}", &key[folder.len()..])
     }
 }
 
