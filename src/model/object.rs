@@ -17,6 +17,7 @@ pub mod edit;
 pub mod import;
 pub mod lock;
 pub mod parts;
+mod tags;
 pub mod upload_id;
 pub mod version_id;
 

@@ -1,7 +1,5 @@
 //! Implements the tags of objects and buckets.
 
-use std::collections::BTreeMap;
-
 use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::object::edit::Annotation;
@@ -15,44 +13,10 @@ use super::request::{Call, Request};
 use super::response::OperationResult;
 use super::versions::set_version_id;
 
-/// Most tags of an object. All four limits are those of S3.
-const MAX_OF_OBJECT: usize = 10;
-/// Most tags of a bucket.
-const MAX_OF_BUCKET: usize = 50;
-/// Most characters of a tag's key.
-const MAX_KEY: usize = 128;
-/// Most characters of a tag's value.
-const MAX_VALUE: usize = 256;
-
-/// Converts a list of tags. Fails if there are more than `max_count`, if a key is empty or
-/// repeated, or if a text is not allowed.
+/// Converts a list of tags. Fails as [`Tags::checked`] does.
 pub(super) fn validate_tags(list: Vec<dto::Tag>, max_count: usize) -> Result<Tags, ApiError> {
-    if list.len() > max_count {
-        return Err(api_error!(
-            InvalidTag,
-            "There may be at most {max_count} tags."
-        ));
-    }
-
-    let mut tags = BTreeMap::new();
-    for (key, value) in list.into_iter().map(key_and_value) {
-        let is_valid =
-            !key.is_empty() && is_allowed_text(&key, MAX_KEY) && is_allowed_text(&value, MAX_VALUE);
-        if !is_valid || tags.contains_key(&key) {
-            return Err(api_error!(
-                InvalidTag,
-                "A tag has a unique key of 1 to {MAX_KEY} characters, and a value of at most \
-                 {MAX_VALUE}."
-            ));
-        }
-        tags.insert(key, value);
-    }
-    Ok(Tags(tags))
-}
-
-/// Returns whether a text has at most `max_length` characters, and no control character.
-fn is_allowed_text(text: &str, max_length: usize) -> bool {
-    text.chars().count() <= max_length && !text.contains(char::is_control)
+    Tags::checked(list.into_iter().map(key_and_value), max_count)
+        .map_err(|reason| api_error!(InvalidTag, "{reason}"))
 }
 
 /// Converts keys and values into the tags of `s3s`.
@@ -74,7 +38,7 @@ pub(super) fn key_and_value(tag: dto::Tag) -> (String, String) {
 pub(super) fn of_new_object(request: &Request) -> Result<Tags, ApiError> {
     let header = request.header_or_query("x-amz-tagging").unwrap_or_default();
     let pairs = form_urlencoded::parse(header.as_bytes()).into_owned();
-    validate_tags(tag_set(pairs), MAX_OF_OBJECT)
+    validate_tags(tag_set(pairs), Tags::MAX_OF_OBJECT)
 }
 
 /// Returns the validated tags in the body of a CreateBucket request, or `None` if it has none.
@@ -88,7 +52,7 @@ pub(super) fn of_new_bucket(call: &Call) -> Result<Option<Tags>, ApiError> {
     if list.is_empty() {
         return Ok(None);
     }
-    validate_tags(list, MAX_OF_BUCKET).map(Some)
+    validate_tags(list, Tags::MAX_OF_BUCKET).map(Some)
 }
 
 /// Reads the tags in a `CreateBucketConfiguration` document, and skips its other elements.
@@ -116,7 +80,7 @@ async fn set_object_tags<T: Default>(
     list: Vec<dto::Tag>,
 ) -> OperationResult<T> {
     let version = parse_version_id(key, version_id)?;
-    let tags = validate_tags(list, MAX_OF_OBJECT)?;
+    let tags = validate_tags(list, Tags::MAX_OF_OBJECT)?;
     let bucket = call.bucket(bucket).await?;
     call.annotate(&bucket, key, version, Annotation::Tags(tags))
         .await
@@ -185,7 +149,7 @@ pub(super) async fn put_bucket_tagging(
     call: &Call,
     input: dto::PutBucketTaggingInput,
 ) -> OperationResult<dto::PutBucketTaggingOutput> {
-    let tags = validate_tags(input.tagging.tag_set, MAX_OF_BUCKET)?;
+    let tags = validate_tags(input.tagging.tag_set, Tags::MAX_OF_BUCKET)?;
     call.replace_setting(&input.bucket, "tags", tags, |config| &mut config.tags)
         .await
 }

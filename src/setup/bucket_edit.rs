@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use gossip_cdn_protocol::model::bucket::lifecycle::Lifecycle;
 use gossip_cdn_protocol::model::grant::policy::Action;
-use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 use gossip_cdn_schema::keys::is_folder;
 use gossip_cdn_service::Error;
@@ -151,12 +150,9 @@ impl BucketEdit {
         if after.events != config.events {
             check_rules(owner, &after.events)?;
         }
-        if after.tags != config.tags {
-            check_tags(&after.tags)?;
-        }
         if after.lifecycle != config.lifecycle {
             let Lifecycle(rules) = &after.lifecycle;
-            after.lifecycle = build_lifecycle(rules.to_vec(), &Lifecycle::default())?;
+            after.lifecycle = build_lifecycle(rules.to_vec(), &Lifecycle::default());
         }
         *config = after;
         Ok(())
@@ -227,21 +223,6 @@ fn check_protection(before: &BucketConfig, after: &BucketConfig) -> Result<(), E
         return Err(Error::BucketState(why.to_owned()));
     }
     check_retention(after)
-}
-
-/// Checks the limits that S3 has for the tags of a bucket.
-fn check_tags(Tags(tags): &Tags) -> Result<(), Error> {
-    let fits = |text: &str, most| text.chars().count() <= most && !text.contains(char::is_control);
-    let mut pairs = tags.iter();
-    if tags.len() <= 50
-        && pairs.all(|(key, value)| !key.is_empty() && fits(key, 128) && fits(value, 256))
-    {
-        return Ok(());
-    }
-    Err(invalid(
-        "A bucket has at most 50 tags, each with a key of 1 to 128 characters and a value of at \
-         most 256.",
-    ))
 }
 
 fn invalid(why: impl Into<String>) -> Error {

@@ -105,7 +105,7 @@ pub(crate) fn configure(
     let cors_rules = entry.cors.or(fallback.cors);
     config.cors = cors_rules.filter(|rules| !rules.is_empty()).map(CorsRules);
     let lifecycle_rules = entry.lifecycle.or(fallback.lifecycle).unwrap_or_default();
-    config.lifecycle = build_lifecycle(lifecycle_rules, &config.lifecycle)?;
+    config.lifecycle = build_lifecycle(lifecycle_rules, &config.lifecycle);
     config.events = entry.events.or(fallback.events).unwrap_or_default();
 
     check_retention(config)?;
@@ -156,14 +156,11 @@ pub(crate) fn check_retention(config: &BucketConfig) -> Result<(), Error> {
     Ok(())
 }
 
-/// Validates the lifecycle `rules` of a setup, and gives an id to each rule that has none.
+/// Collects the lifecycle `rules` of a setup, and gives an id to each rule that has none.
 ///
 /// The rules for access logs are carried over from the `current` lifecycle, because the files of
 /// these logs would otherwise never expire.
-pub(crate) fn build_lifecycle(
-    mut rules: Vec<Rule>,
-    current: &Lifecycle,
-) -> Result<Lifecycle, Error> {
+pub(crate) fn build_lifecycle(mut rules: Vec<Rule>, current: &Lifecycle) -> Lifecycle {
     let Lifecycle(current_rules) = current;
     for current_rule in current_rules.iter() {
         let is_for_access_log = current_rule.id.starts_with(RULE_PREFIX);
@@ -172,15 +169,11 @@ pub(crate) fn build_lifecycle(
         }
     }
     for (number, rule) in (1..).zip(&mut rules) {
-        rule.check_actions().map_err(invalid)?;
         if rule.id.is_empty() {
             rule.id = format!("rule-{number}");
         }
     }
-
-    let lifecycle = Lifecycle(rules.into());
-    lifecycle.check_limits().map_err(invalid)?;
-    Ok(lifecycle)
+    Lifecycle(rules.into())
 }
 
 /// Parses an optional size such as `10GiB`, and returns it in bytes.

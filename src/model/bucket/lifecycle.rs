@@ -18,6 +18,9 @@ const KEEP_VERSIONS: &str = "keep-versions";
 /// Most rules of a bucket, and most bytes in the id of a rule, as in S3.
 const MAX_RULES: usize = 1000;
 const MAX_ID: usize = 255;
+/// Most days or versions in a rule. It admits the 99999 that people write for "never", and keeps
+/// every expiry within the years that a date in HTTP can have.
+const MAX_NUMBER: u32 = 1_000_000;
 
 /// The lifecycle rules of a bucket. They are shared, because most requests copy the settings of
 /// their bucket.
@@ -106,8 +109,8 @@ impl Lifecycle {
         self.0.is_empty()
     }
 
-    /// Checks S3's limits on the number of rules, and on their ids and dates. The error is a
-    /// message for the client.
+    /// Checks the limits on the number of rules, and on their ids, dates, numbers and tags. The
+    /// error is a message for the client.
     pub fn check_limits(&self) -> Result<(), String> {
         let rules = self.0.as_slice();
         let distinct_ids: BTreeSet<&String> = rules.iter().map(|rule| &rule.id).collect();
@@ -124,6 +127,22 @@ impl Lifecycle {
                      UTC."
                 ));
             }
+            let numbers = [
+                rule.days,
+                rule.noncurrent_days,
+                rule.noncurrent_kept,
+                rule.upload_days,
+            ];
+            if numbers
+                .into_iter()
+                .flatten()
+                .any(|number| number > MAX_NUMBER)
+            {
+                return Err(format!(
+                    "A rule can count at most {MAX_NUMBER} days or versions."
+                ));
+            }
+            Tags::checked(rule.tags.clone(), usize::MAX)?;
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::events::EventRule;
 use gossip_cdn_protocol::model::bucket::site::RELEASE_PREFIX;
 use gossip_cdn_protocol::model::grant::policy::Policy;
+use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_schema::keys::has_plain_urls;
 
 use crate::Error;
@@ -19,12 +20,28 @@ pub(super) fn check_change(
     may_be_strong: bool,
 ) -> Result<(), Error> {
     EventRule::check_all(&after.events).map_err(|why| Error::Invalid("bad-settings", why))?;
+    check_values(before, after).map_err(|why| Error::Invalid("bad-settings", why))?;
     check_public_access(name, before, after)?;
     if after.is_eventual || !may_be_strong {
         check_fits_eventual_bucket(after)?;
     }
     check_releases(before, after)?;
     check_object_lock(before, after)
+}
+
+/// Checks the tags and the lifecycle rules if they change, so that an old value blocks no other
+/// setting. The error is a message for the client.
+fn check_values(before: &BucketConfig, after: &BucketConfig) -> Result<(), String> {
+    if after.tags != before.tags {
+        Tags::checked(after.tags.0.clone(), Tags::MAX_OF_BUCKET)?;
+    }
+    if after.lifecycle != before.lifecycle {
+        after.lifecycle.check_limits()?;
+        for rule in after.lifecycle.0.iter() {
+            rule.check_actions()?;
+        }
+    }
+    Ok(())
 }
 
 /// Checks that a change opens the bucket to the public only as far as its name and its public

@@ -3,6 +3,7 @@
 use gossip_cdn_cluster::{Answer, Node, ROOT};
 use serde_json::{Value, json};
 
+use super::{s3, send_json};
 use crate::virtual_time;
 
 fn node_with_bucket() -> Node {
@@ -167,4 +168,39 @@ fn a_setting_needs_the_right_to_its_s3_action() {
         let answer = edit(&node, &admin, &json!({name: {"from": value, "to": value}}));
         assert_eq!(answer.status, 204, "{name}");
     }
+}
+
+#[test]
+fn tags_and_lifecycle_rules_have_the_same_limits_on_every_route() {
+    let _world = virtual_time();
+    let node = node_with_bucket();
+    for (name, value, why) in [
+        ("lifecycle", json!([{"days": u32::MAX}]), "at most 1000000"),
+        ("lifecycle", json!([{"days": 0}]), "positive"),
+        (
+            "lifecycle",
+            json!([{"days": 1, "tags": [["", "a"]]}]),
+            "unique key",
+        ),
+        ("tags", json!({"a": "b".repeat(257)}), "unique key"),
+    ] {
+        let edited = edit(&node, ROOT, &json!({name: {"from": null, "to": value}}));
+        assert!(edited.problem(400).contains(why), "{value}");
+        for bucket in ["app", "new"] {
+            let setup = json!({"buckets": {bucket: {name: value}}});
+            let applied = send_json(&node, ROOT, "PUT /-/setup", &setup);
+            assert!(applied.problem(400).contains(why), "{value}");
+        }
+    }
+    assert_eq!(node.read("/-/buckets/new").status, 404);
+
+    for (days, status) in [(1_000_001, 400), (1_000_000, 200)] {
+        let rules = format!(
+            "<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter/><Expiration><Days>\
+             {days}</Days></Expiration></Rule></LifecycleConfiguration>"
+        );
+        assert_eq!(s3(&node, ROOT, "PUT /app?lifecycle", &rules).status, status);
+    }
+    let upload = s3(&node, ROOT, "PUT /app/a", "a");
+    assert!(upload.header("x-amz-expiration").contains("expiry-date"));
 }
