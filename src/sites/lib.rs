@@ -20,6 +20,7 @@
 //! | `releases` | which release answers a request |
 //! | `local_releases` | keeping a complete copy of the live release on this node |
 //! | `responses`, `pacing` | the headers that rules set; the memory of an HTTP/2 response |
+//! | `response_parameters` | the headers that a signed URL sets |
 //! | [`admission`] | whether a node stores a site |
 //! | `rollout` | waiting until all nodes serve a change |
 //! | `explain` | what a request would get, and why |
@@ -36,6 +37,7 @@ mod overrides;
 mod pacing;
 mod purge_requests;
 mod releases;
+mod response_parameters;
 mod responses;
 mod rollout;
 mod rules;

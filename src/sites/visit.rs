@@ -32,7 +32,7 @@ use crate::purge_requests::is_purge;
 use crate::responses::{apply_site_rules, make_private, redirect};
 use crate::rules::Decision;
 use crate::site::{Site, needs_locked_node};
-use crate::{Sites, pacing};
+use crate::{Sites, pacing, response_parameters};
 
 /// What a visit needs from the HTTP API, which knows the access keys and can send a bucket's
 /// objects.
@@ -165,7 +165,12 @@ impl<F: Files> Visit<'_, F> {
         let result = self
             .serve_source(&site, &decision, &path, &mut checks, body)
             .await;
-        Ok(self.finish(result, &decision, checks))
+        let is_signed_file = checks.is_signed() && !request.extensions().contains::<ForOrigin>();
+        let mut answer = self.finish(result, &decision, checks);
+        if is_signed_file && answer.status().is_success() {
+            response_parameters::apply(request.query_string(), answer.headers_mut())?;
+        }
+        Ok(answer)
     }
 
     /// Turns the result of a visit into its response, with the headers of the rules and the guards.

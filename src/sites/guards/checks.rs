@@ -390,6 +390,11 @@ impl<'a> Checks<'a> {
         self.has_password
     }
 
+    /// Returns whether the request has passed a guard with its signature.
+    pub(crate) fn is_signed(&self) -> bool {
+        !self.signed.is_empty()
+    }
+
     /// Describes for the cache how the request goes to `origin`. Call it after all checks, because
     /// it includes the headers that login servers have set. The result forwards no header that
     /// overrides the path.

@@ -1,6 +1,6 @@
 //! Tests the guards of a site that serves its bucket as it is.
 
-use gossip_cdn_cluster::signer::{PUBLIC_KEY, as_cookies, custom};
+use gossip_cdn_cluster::signer::{FAR_FUTURE, PUBLIC_KEY, as_cookies, canned, custom};
 use gossip_cdn_cluster::{Answer, Node, ROOT};
 use serde_json::json;
 
@@ -262,4 +262,34 @@ fn a_guarded_file_gets_no_public_acl_in_any_way() {
     let restored = admin(&node, &["trash", "restore", "www/acl/gone"]).expect(0);
     assert!(restored.said.contains("loses its public ACL"));
     assert_eq!(node.get("/www/acl/gone").status, 401);
+}
+
+#[test]
+fn a_signed_url_can_make_a_file_a_download_but_not_a_page() {
+    let _world = virtual_time();
+    let node = node_with(FILMS, &["films/a"]);
+    let path = "/films/a?response-content-disposition=attachment%3B%20filename%3D%22b.mp4%22";
+    let signature = canned(&format!("http://{NAME}{path}"), FAR_FUTURE);
+    let answer = visit(&node, &format!("{path}&{signature}"));
+    let disposition = answer.header("content-disposition");
+    assert_eq!(disposition, "attachment; filename=\"b.mp4\"");
+    let answer = signed(&node, "/films/a");
+    assert_eq!(answer.header("content-disposition"), "inline");
+
+    let stored = [("content-disposition", "attachment")];
+    node.ask_with(ROOT, "PUT", "/www/films/saved.html", &stored, Some(b"page"));
+    for (path, status) in [
+        (
+            "/films/a?response-content-disposition=inline%3Bfilename=b",
+            200,
+        ),
+        (
+            "/films/a?response-content-disposition=attachment%3B%0D%0Aa:b",
+            400,
+        ),
+        ("/films/a?response-content-type=text/html", 400),
+        ("/films/saved.html?response-content-disposition=inline", 400),
+    ] {
+        assert_eq!(signed(&node, path).status, status, "{path}");
+    }
 }
