@@ -1,11 +1,11 @@
 //! The commands `access` and `audit`: who can reach what, and who has done what.
 
 use clap::Args;
-use gossip_cdn_schema::access::AccessKeysResponse;
 use gossip_cdn_schema::access::audit::{AuditEntry, AuditResponse, GrantResponse, GrantsResponse};
 use gossip_cdn_schema::plural::counted;
 use serde_json::json;
 
+use super::names::key_id;
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
 use crate::files::key_ref::path_text;
@@ -18,7 +18,7 @@ pub(super) struct AccessArgs {
     /// Only what may reach this bucket or folder
     #[arg(value_name = "BUCKET[/PREFIX]", value_parser = path_text)]
     path: Option<String>,
-    /// Only what this key has made, or a key that it has issued
+    /// Only what the key with this name or id has made, or a key that it has issued
     #[arg(long, value_name = "KEY")]
     created_by: Option<String>,
     /// Only what was made or changed since then, such as 2d or 2027-01-31T12:00:00Z
@@ -37,7 +37,7 @@ pub(super) struct AuditArgs {
     /// Only entries about this bucket, folder, file or GUID
     #[arg(value_parser = path_text)]
     path: Option<String>,
-    /// Only entries of this key or person
+    /// Only entries of this person, or of the key with this name or id
     #[arg(long, value_name = "KEY")]
     key: Option<String>,
     /// Only entries since then, such as 2d or 2027-01-31T12:00:00Z
@@ -56,41 +56,42 @@ pub(super) struct AuditArgs {
 /// Runs `access`: prints the grants.
 pub(super) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
-    let query = [
-        ("path", arguments.path),
-        ("created_by", arguments.created_by.clone()),
-        ("since", arguments.since),
-        ("files", arguments.files.then(|| "true".to_owned())),
-    ];
-    let response: GrantsResponse = client.json(&with_query("/-/access", &query)).await?;
-    screen.show(&json!(response), &grant_table(&response.grants))?;
-    if response.grants.is_empty() {
-        refuse_key_name(&client, arguments.created_by.as_deref()).await?;
+    let route = |created_by| {
+        let query = [
+            ("path", arguments.path.clone()),
+            ("created_by", created_by),
+            ("since", arguments.since.clone()),
+            ("files", arguments.files.then(|| "true".to_owned())),
+        ];
+        with_query("/-/access", &query)
+    };
+    let mut response: GrantsResponse = client.json(&route(arguments.created_by.clone())).await?;
+    if response.grants.is_empty()
+        && let Some(id) = id_for_name(screen, &client, arguments.created_by.as_deref()).await?
+    {
+        response = client.json(&route(Some(id))).await?;
     }
+    screen.show(&json!(response), &grant_table(&response.grants))?;
     Ok(Tally::default())
 }
 
-/// Explains an empty result for the key id `text`: fails if `text` is really the name of a key, and
-/// says which ids have that name.
-///
-/// The name is not accepted in place of the id, because a thief could name a key after a revoked
-/// one.
-async fn refuse_key_name(client: &Client, text: Option<&str>) -> Result<(), CommandError> {
-    let Some(text) = text else {
-        return Ok(());
+/// Returns the id of the key whose name is `word`, if there is one. Call it only if a search for
+/// `word` itself has found nothing, because a thief could name a key after a revoked one.
+async fn id_for_name(
+    screen: &Screen,
+    client: &Client,
+    word: Option<&str>,
+) -> Result<Option<String>, CommandError> {
+    let Some(word) = word else {
+        return Ok(None);
     };
-    let mut ids = Vec::new();
-    for key in client.json::<AccessKeysResponse>("/-/keys").await?.keys {
-        if key.name == text && key.id != text {
-            ids.push(key.id);
-        }
+    let id = key_id(client, word).await?;
+    if id == word {
+        screen.note("nothing was found; a key that has ended is found only by its id");
+        return Ok(None);
     }
-    if ids.is_empty() {
-        return Ok(());
-    }
-    let ids = ids.join(" or ");
-    let why = format!("nothing is known of the id {text}; the key with that name has the id {ids}");
-    Err(CommandError::NotFound(printable(&why)))
+    screen.note(&printable(&format!("{word} is the name of the key {id}")));
+    Ok(Some(id))
 }
 
 /// Returns the grants that the key `id` has made, itself or through the keys that it has issued.
@@ -121,14 +122,22 @@ pub(super) fn grant_table(grants: &[GrantResponse]) -> String {
 /// Runs `audit`: prints the latest entries of the audit trail, the oldest first.
 pub(super) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
-    let query = [
-        ("path", arguments.path),
-        ("key", arguments.key.clone()),
-        ("since", arguments.since),
-        ("until", arguments.until),
-        ("limit", Some(arguments.limit.to_string())),
-    ];
-    let trail: AuditResponse = client.json(&with_query("/-/audit", &query)).await?;
+    let route = |key| {
+        let query = [
+            ("path", arguments.path.clone()),
+            ("key", key),
+            ("since", arguments.since.clone()),
+            ("until", arguments.until.clone()),
+            ("limit", Some(arguments.limit.to_string())),
+        ];
+        with_query("/-/audit", &query)
+    };
+    let mut trail: AuditResponse = client.json(&route(arguments.key.clone())).await?;
+    if trail.entries.iter().all(|entry| entry.action == "gap")
+        && let Some(id) = id_for_name(screen, &client, arguments.key.as_deref()).await?
+    {
+        trail = client.json(&route(Some(id))).await?;
+    }
     if screen.is_json {
         for entry in &trail.entries {
             screen.show(&json!(entry), "")?;
@@ -140,11 +149,6 @@ pub(super) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
         screen.raw(&table(&rows))?;
     }
 
-    // Entries about gaps in the trail match every search.
-    let has_found_nothing = trail.entries.iter().all(|entry| entry.action == "gap");
-    if has_found_nothing {
-        refuse_key_name(&client, arguments.key.as_deref()).await?;
-    }
     if trail.has_more {
         screen.note("there are earlier entries; narrow the search, or use --until or --limit");
     }

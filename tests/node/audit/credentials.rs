@@ -226,3 +226,22 @@ fn an_invitation_is_listed_and_ends_if_it_is_revoked_or_its_admin_key_is_replace
     is_refused(&orphan);
     assert_eq!(node.status()["live_members"], 2);
 }
+
+#[test]
+fn access_and_audit_take_the_name_of_a_key_but_no_name_hides_an_id() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let key = node.issue_with(&json!({"name": "deploy", "may": ["admin"]}));
+    node.issue_with(&json!({"name": "root", "may": ["admin"]}));
+    for (key, bucket) in [(key.as_str(), "first"), (ROOT, "second")] {
+        node.write(&format!("/{bucket}/a"), b"a");
+        done(node.ask(key, "PATCH", &format!("/-/buckets/{bucket}?public=true")));
+    }
+    for [command, flag] in [["access", "--created-by"], ["audit", "--key"]] {
+        for (word, expected) in [("deploy", [true, false]), ("root", [false, true])] {
+            let found = run(at(&node), &[command, flag, word]).expect(0);
+            let buckets = ["first/", "second/"].map(|it| found.text().contains(it));
+            assert_eq!(buckets, expected, "{command} {word}");
+        }
+    }
+}
