@@ -9,9 +9,11 @@
 //! 3. No copy lands among the files that are being copied.
 //! 4. A copy keeps the ACL `private`. Only a move within a bucket also keeps `public-read`.
 //! 5. A folder goes into another folder under its own name, as a file does. Only `--merge` mixes
-//!    the files of two folders.
+//!    the files of two folders, and for `cp` a slash at the end of the source.
+//! 6. Where `cp` puts a folder does not depend on whether the destination exists, so a second run
+//!    makes no second copy inside the first.
 
-use std::path::PathBuf;
+use std::path::{PathBuf, is_separator};
 
 use awc::http::{Method, StatusCode, header};
 use awc::{ClientRequest, ClientResponse};
@@ -41,7 +43,7 @@ use crate::{Connection, Outcome};
 #[derive(Debug, Args)]
 pub struct CopyArgs {
     /// BUCKET/PATH of a file or folder, or the id or link of a file. For `cp` also a path on this
-    /// machine, or - for standard input
+    /// machine, or - for standard input. To `cp -r`, FOLDER/ means the files in that folder
     #[arg(required = true, value_name = "SOURCE")]
     sources: Vec<String>,
     /// The new BUCKET/PATH. For `cp` also a path on this machine, or - for standard output. A file
@@ -75,6 +77,13 @@ pub(crate) struct CopyOptions {
 }
 
 impl CopyOptions {
+    /// Returns the options for one source. As in mc, aws and rsync, a copy of `FOLDER/` is one of
+    /// the files in it. A move always takes the folder itself, as in POSIX.
+    fn for_source(mut self, source: &str, originals: Originals) -> Self {
+        self.merge |= self.recursive && originals == Originals::Keep && source.ends_with('/');
+        self
+    }
+
     /// Returns the last line of a copy to or from this machine.
     pub(crate) fn summary(self, total: Amount) -> String {
         let verb = if self.dry_run { "would copy" } else { "copied" };
@@ -153,15 +162,16 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
     } = arguments;
     let client = &connection.client().await?;
     let targets = &Targets::default();
-    let copier = Copier {
+    let copier_for = |source: &str| Copier {
         screen,
         client,
         originals,
-        options,
+        options: options.for_source(source, originals),
         targets,
     };
     let mut directions = Vec::new();
     for source in &sources {
+        let copier = copier_for(source);
         let direction = copier.direction(source, &destination).await?;
         let goes_into_folder = match &direction {
             Direction::Up(_, to) | Direction::Across(_, to) => is_folder(&to.key),
@@ -172,11 +182,15 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
                 "several sources need a folder as their destination; end it with a slash".into(),
             ));
         }
-        directions.push(direction);
+        if sources.len() == 1 && goes_into_folder {
+            copier.refuse_unclear_nesting(source, &destination, &direction)?;
+        }
+        directions.push((copier, direction));
     }
 
     let mut tally = Tally::default();
-    for direction in &directions {
+    for (copier, direction) in &directions {
+        let options = copier.options;
         let outcome = match direction {
             Direction::Up(from, to) => {
                 let upload = LocalCopy {
@@ -464,6 +478,32 @@ impl Copier<'_> {
             Side::Local(to) => Ok(Direction::Down(from, to)),
             Side::Stored(_) => Ok(Direction::Across(from, resolve().await?)),
         }
+    }
+
+    /// Fails if `cp -r` would put `source` inside `destination` only because that folder exists.
+    /// POSIX does so, and aws does not.
+    fn refuse_unclear_nesting(
+        &self,
+        source: &str,
+        destination: &str,
+        direction: &Direction,
+    ) -> Result<(), CommandError> {
+        let is_dots = |path: &str| matches!(base_name(path), "." | "..");
+        let names_folder = match direction {
+            Direction::Down(..) => destination.ends_with(is_separator) || is_dots(destination),
+            Direction::Up(..) | Direction::Across(..) => is_folder(&bucket_path(destination)?.key),
+        };
+        let CopyOptions {
+            recursive, merge, ..
+        } = self.options;
+        let may_nest = recursive && !merge && !is_dots(source);
+        if self.originals == Originals::Delete || names_folder || !may_nest {
+            return Ok(());
+        }
+        Err(CommandError::Usage(printable(&format!(
+            "nothing was copied, because {destination} exists. Write {source}/ to copy the files \
+             directly into it, or {destination}/ to copy the folder with its name"
+        ))))
     }
 
     /// Copies or moves a stored file or folder. Lists all files first.

@@ -245,3 +245,22 @@ fn a_download_follows_no_planted_link_and_keeps_the_mode_of_the_file_that_it_rep
         );
     }
 }
+
+#[test]
+fn a_repeated_copy_of_a_folder_does_not_nest_it() {
+    let desk = Desk::new();
+    for (source, destination) in [
+        ("./m", "s3://shop/up"),
+        ("s3://shop/up", "s3://shop/across"),
+        ("s3://shop/across", "./down"),
+    ] {
+        desk.run(&format!("cp -r {source} {destination}"), 0);
+        let refusal = desk.run(&format!("cp -r {source} {destination}"), 2);
+        assert!(refusal.said.contains(&format!("Write {source}/ ")));
+        desk.run(&format!("cp -r {source}/ {destination}"), 0);
+        desk.run(&format!("cp -r {source}/ {destination}/"), 0);
+    }
+    assert_eq!(desk.run("ls -r shop", 0).text().matches("b.txt").count(), 2);
+    assert_eq!(desk.local("down/sub/b.txt"), "b");
+    assert!(!desk.folder.path().join("down/across").exists());
+}
