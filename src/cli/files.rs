@@ -8,6 +8,7 @@
 
 pub(crate) mod copy;
 pub(crate) mod deletion;
+pub(crate) mod exclusions;
 pub(crate) mod inspect;
 pub(crate) mod key_ref;
 pub(crate) mod list;

@@ -26,6 +26,7 @@ use gossip_cdn_schema::headers::OWN_ACL;
 use gossip_cdn_schema::keys::{base_name, is_folder, path_of};
 use serde_json::json;
 
+use super::exclusions::{Exclusions, parse_pattern};
 use super::key_ref::KeyRef;
 use super::sides::{Side, Sides, bucket_path};
 use super::targets::Targets;
@@ -51,6 +52,10 @@ pub struct CopyArgs {
     destination: String,
     #[command(flatten)]
     options: CopyOptions,
+    /// With -r: leave out the files and folders whose path below the source matches this. * stands
+    /// for any text, including slashes. May be repeated
+    #[arg(long, value_name = "PATTERN", requires = "recursive", value_parser = parse_pattern)]
+    exclude: Vec<String>,
     #[command(flatten)]
     connection: Connection,
 }
@@ -140,6 +145,7 @@ struct Copier<'a> {
     originals: Originals,
     options: CopyOptions,
     targets: &'a Targets,
+    exclusions: &'a Exclusions,
 }
 
 /// The source and the destination of a copy, after their sides were found.
@@ -158,16 +164,19 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
         sources,
         destination,
         options,
+        exclude,
         connection,
     } = arguments;
     let client = &connection.client().await?;
     let targets = &Targets::default();
+    let exclusions = &Exclusions::new(exclude);
     let copier_for = |source: &str| Copier {
         screen,
         client,
         originals,
         options: options.for_source(source, originals),
         targets,
+        exclusions,
     };
     let mut directions = Vec::new();
     for source in &sources {
@@ -198,6 +207,7 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
                     client,
                     options,
                     targets,
+                    exclusions,
                 };
                 Box::pin(upload.run(from, to)).await
             }
@@ -207,6 +217,7 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
                     client,
                     options,
                     targets,
+                    exclusions,
                 };
                 Box::pin(download.run(from, to)).await
             }
@@ -217,6 +228,7 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
             Err(error) => tally.go_on(screen, Err(error))?,
         }
     }
+    exclusions.note(screen);
     Ok(tally)
 }
 
@@ -288,6 +300,15 @@ fn target_folder(destination: &KeyRef, source: &KeyRef) -> KeyRef {
 }
 
 impl PlannedCopy {
+    /// Returns whether the source is a file of `folder` that `exclusions` leave out.
+    fn is_excluded(&self, folder: &KeyRef, exclusions: &Exclusions) -> bool {
+        let Source::Object(file) = &self.source else {
+            return false;
+        };
+        let relative_path = file.key.strip_prefix(&folder.prefix());
+        relative_path.is_some_and(|path| exclusions.leave_out(path))
+    }
+
     /// Plans to copy a listed object of `bucket` to the path `to`.
     fn of_object(bucket: &str, object: ObjectResponse, to: KeyRef) -> Self {
         Self {
@@ -517,7 +538,10 @@ impl Copier<'_> {
         let plan = match source {
             Operand::Blob(name) => plan_blob(client, name, destination).await?,
             Operand::Path(path) if options.recursive => {
-                plan_recursively(screen, client, path, destination, options.merge).await?
+                let mut plan =
+                    plan_recursively(screen, client, path, destination, options.merge).await?;
+                plan.retain(|copy| !copy.is_excluded(path, self.exclusions));
+                plan
             }
             Operand::Path(path) => plan_file(client, path, destination).await?,
         };

@@ -14,6 +14,7 @@ use crate::address::{BlobName, BlobRef};
 use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::files::copy::{CopyOptions, report_copy};
+use crate::files::exclusions::Exclusions;
 use crate::files::key_ref::KeyRef;
 use crate::files::targets::Targets;
 use crate::files::{Amount, Operand};
@@ -31,6 +32,7 @@ pub(crate) struct Download<'a> {
     pub(crate) client: &'a Client,
     pub(crate) options: CopyOptions,
     pub(crate) targets: &'a Targets,
+    pub(crate) exclusions: &'a Exclusions,
 }
 
 impl Download<'_> {
@@ -122,6 +124,9 @@ impl Download<'_> {
                 }
                 let from = format!("{}/{}", folder.bucket, object.key);
                 let relative_path = object.key.strip_prefix(&prefix).unwrap_or_default();
+                if self.exclusions.leave_out(relative_path) {
+                    continue;
+                }
                 match self.copy_below(&object.id, &output, relative_path).await {
                     Ok(path) => {
                         total.add(object.size);

@@ -17,6 +17,7 @@ use crate::client::Client;
 use crate::error::{CommandError, Tally};
 use crate::files::Amount;
 use crate::files::copy::{CopyOptions, report_copy, target_file};
+use crate::files::exclusions::Exclusions;
 use crate::files::key_ref::KeyRef;
 use crate::files::targets::Targets;
 use crate::screen::{Screen, printable};
@@ -27,6 +28,7 @@ pub(crate) struct LocalCopy<'a> {
     pub(crate) client: &'a Client,
     pub(crate) options: CopyOptions,
     pub(crate) targets: &'a Targets,
+    pub(crate) exclusions: &'a Exclusions,
 }
 
 impl LocalCopy<'_> {
@@ -80,6 +82,9 @@ impl LocalCopy<'_> {
         for source in find_sources(path, None, &accepts) {
             let mut source = source?;
             let relative_path = source.relative_path.take().unwrap_or_default();
+            if folder.is_some() && self.exclusions.leave_out(&relative_path) {
+                continue;
+            }
             let to = target_file(folder.as_ref().unwrap_or(destination), &relative_path)?;
             // `copy_file` uploads to the top of the bucket, so the relative path is the whole key.
             source.name = Some(base_name(&to.key).to_owned());
@@ -120,6 +125,7 @@ impl LocalCopy<'_> {
             client,
             options,
             targets,
+            ..
         } = *self;
         targets.claim(&to.to_string())?;
         let existing = match to.file(client).await {

@@ -264,3 +264,35 @@ fn a_repeated_copy_of_a_folder_does_not_nest_it() {
     assert_eq!(desk.local("down/sub/b.txt"), "b");
     assert!(!desk.folder.path().join("down/across").exists());
 }
+
+#[test]
+fn excluded_files_are_neither_copied_nor_moved() {
+    let desk = Desk::new();
+    desk.write("m/subway.md", "kept");
+    desk.run("cp -r m s3://shop/all", 0);
+    for line in [
+        "cp -r ./m s3://shop/up",
+        "cp -r s3://shop/all ./down",
+        "mv -r shop/all shop/moved",
+    ] {
+        let said = desk
+            .run(&format!("{line} --exclude sub --exclude *.jpg"), 0)
+            .said;
+        assert!(said.contains("excluded 2 files"), "{line}: {said}");
+    }
+    let stored = desk.run("ls -r shop", 0);
+    let paths = stored
+        .text()
+        .split_whitespace()
+        .filter(|it| it.contains('/'));
+    let expected = [
+        "all/photo.jpg",
+        "all/sub/b.txt",
+        "moved/subway.md",
+        "up/subway.md",
+    ];
+    assert_eq!(Vec::from_iter(paths), expected);
+    assert_eq!(desk.local("down/subway.md"), "kept");
+    assert!(!desk.folder.path().join("down/sub").exists());
+    desk.run("cp -r m s3://shop/other --exclude ?.txt", 2);
+}

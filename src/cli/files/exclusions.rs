@@ -1,0 +1,52 @@
+//! The files of a folder that `cp` and `mv` leave out.
+
+use std::cell::Cell;
+
+use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::site::paths::matches_wildcards;
+
+use crate::screen::Screen;
+
+/// The patterns of `--exclude`, and how many files they have matched.
+pub(crate) struct Exclusions {
+    patterns: Vec<String>,
+    count: Cell<u64>,
+}
+
+/// Parses a pattern. Refuses what other programs would read in another way.
+pub(super) fn parse_pattern(text: &str) -> Result<String, &'static str> {
+    if text.contains(['?', '[']) {
+        return Err("the only wildcard is *");
+    }
+    if text.is_empty() || text.starts_with('/') || text.starts_with("./") {
+        return Err("expected a path below the source folder, such as cache or *.tmp");
+    }
+    Ok(text.trim_end_matches('/').to_owned())
+}
+
+impl Exclusions {
+    pub(super) fn new(patterns: Vec<String>) -> Self {
+        Self {
+            patterns,
+            count: Cell::new(0),
+        }
+    }
+
+    /// Returns whether a pattern matches a file's path below its source, or a folder on that path.
+    /// Counts the file if so.
+    pub(crate) fn leave_out(&self, relative_path: &str) -> bool {
+        let is_excluded = self.patterns.iter().any(|pattern| {
+            matches_wildcards(pattern, relative_path)
+                || matches_wildcards(&format!("{pattern}/*"), relative_path)
+        });
+        self.count.update(|count| count + u64::from(is_excluded));
+        is_excluded
+    }
+
+    /// Says how many files were left out, so that a pattern without effect is noticed.
+    pub(super) fn note(&self, screen: &Screen) {
+        if !self.patterns.is_empty() {
+            screen.note(&format!("excluded {}", counted(self.count.get(), "file")));
+        }
+    }
+}
