@@ -190,3 +190,14 @@ fn keeping_a_single_copy_needs_a_confirmation() {
     settings(&["copies=1", "--yes"], 0);
     assert!(settings(&["copies=1"], 0).text().contains("copies=1"));
 }
+
+#[test]
+fn the_first_site_says_that_it_ends_undeclared_host_names() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    for (site, is_first) in [("one", true), ("two", false)] {
+        let domain = format!("{site}.example.org");
+        let created = run(at(&node), &["site", "create", site, "--domain", &domain]).expect(0);
+        assert_eq!(created.said.contains("undeclared host names"), is_first);
+    }
+}

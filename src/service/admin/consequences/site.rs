@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::bucket::site::{
 };
 use gossip_cdn_schema::site::Series;
 
-use super::{Consequence, Fact, Kind, Topic, server_of};
+use super::{Consequence, Effect, Fact, Kind, Topic, server_of};
 use crate::{Error, Service};
 
 /// Returns the facts of the site `name`.
@@ -231,14 +231,35 @@ fn may_overlap(one: &SiteRule, other: &SiteRule) -> bool {
 
 impl Service {
     /// Returns what giving the bucket `name` the settings `site` does to things outside those
-    /// settings. A site that no longer uses its releases loses their passwords, unless its rules
-    /// have them too. Fails if a new guard would cover a public object.
+    /// settings. The first site ends all undeclared host names. Fails if a new guard would cover a
+    /// public object.
     pub async fn side_effects_of_site(
         &self,
         name: &str,
         site: &SiteSettings,
     ) -> Result<Vec<Consequence>, Error> {
         self.check_guarded_files(name, site).await?;
+        let mut consequences = self.changes_of_release_passwords(name, site).await?;
+        if !self.sites.has_hosted() && site.names().next().is_some() {
+            consequences.push(Consequence {
+                effect: Effect::Ends,
+                topic: Topic::ApiName,
+                path: String::new(),
+                text: "ends the API, public files and links under undeclared host names \
+                       (`gossip-cdn host add NAME` keeps one)"
+                    .to_owned(),
+            });
+        }
+        Ok(consequences)
+    }
+
+    /// Returns what the settings `site` do to the passwords of the live release. A site that no
+    /// longer uses its releases loses them, unless its rules have them too.
+    async fn changes_of_release_passwords(
+        &self,
+        name: &str,
+        site: &SiteSettings,
+    ) -> Result<Vec<Consequence>, Error> {
         let bucket = self.buckets.bucket(name)?;
         let Some(old_site) = bucket.and_then(|bucket| bucket.config.site) else {
             return Ok(Vec::new());
