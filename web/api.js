@@ -108,7 +108,11 @@ export async function send(path, options, sent) {
 /** Sends a request and resolves to the response. Throws `Refused` or `Unreachable`. */
 export const ask = (path, options = {}) => send(path, options, key);
 
-export const read = async (path, options) => (await ask(path, options)).json();
+/** Like `ask`, and resolves to the JSON of the response, or to null if it has no content. */
+export async function read(path, options) {
+  const answer = await ask(path, options);
+  return answer.status === 204 ? null : answer.json();
+}
 
 /** Like `read`, with a body in JSON. */
 export const sendJson = (method, path, body) => read(path, { method, headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) });

@@ -40,7 +40,7 @@ export function policiesCards() {
 
 /** A table whose rows each have a name, a text for each of `heads`, and buttons. Without rows, there is none. */
 function table(heads, rows) {
-  const row = ([name, cells, buttons]) => h('tr', { 'data-name': name }, h('th', { scope: 'row', className: 'strong' }, name),
+  const row = ([name, cells, buttons]) => h('tr', { 'data-id': name }, h('th', { scope: 'row', className: 'strong' }, name),
     cells.map((text, at) => h('td', { 'data-label': heads[at] }, h('code', null, tame(text)))), h('td', { className: 'act' }, buttons));
   return rows.length && h('table', { className: 'stacked' },
     h('thead', null, h('tr', null, [files.name, ...heads].map((text) => h('th', { scope: 'col' }, text)), h('td'))), h('tbody', null, rows.map(row)));
@@ -53,6 +53,10 @@ function edit(existing, text, done) {
   editor.spellcheck = false;
   const fields = [!existing && labelled(files.name, name), labelled(texts.document, editor)];
   asked(existing || texts.create, fields, texts.save, async () => {
+    if (existing && (await read('/-/identities')).policies?.[existing] !== text) {
+      done();
+      throw new Error(texts.changed);
+    }
     await sendJson('PUT', `/-/policies/${encodeURIComponent(name.value.trim())}`, { document: editor.value, keep: !existing });
     done();
   });

@@ -58,6 +58,7 @@ export const policies = {
   title: 'Policies', none: 'No policies. A policy can deny, set conditions, and give each person a folder.',
   create: 'New policy', edit: 'Edit', save: 'Save', document: 'The policy, in the JSON of AWS', remove: 'Remove',
   removeTitle: (name) => `Remove ${name}?`, removePolicy: 'This works only if no key and no role has the policy.',
+  changed: 'Somebody has changed this policy in the meantime. Close this dialog, and edit it again.',
   removeRole: 'Its sessions end at once, and so do the links that they have created.',
   roles: 'Roles', noRoles: 'No roles. A setup file adds them, with their identity providers.', provider: 'Provider', claims: 'Claims',
 };

@@ -178,3 +178,37 @@ fn the_api_reference_has_every_route_and_needs_no_key() {
     browser.js("history.back()", vec![]);
     browser.says("h1", "Sign in");
 }
+
+#[test]
+fn a_policy_is_created_and_no_edit_overwrites_another() {
+    let node = Node::locked();
+    let browser = open_with(&node, ROOT, "/#/keys", Glass::default());
+    browser.press("New policy");
+    browser.answer("readers");
+    browser.says("#policies", "readers");
+    assert_eq!(browser.count("dialog[open]"), 0);
+
+    browser.type_into("[aria-label='Edit readers']", ENTER);
+    browser.says("dialog", "The policy");
+    let other = browser.js(
+        "return document.querySelector('dialog textarea').value",
+        vec![],
+    );
+    let other = other.as_str().unwrap().replace("BUCKET", "other");
+    let body = json!({ "document": other, "keep": false }).to_string();
+    let headers = [("content-type", "application/json")];
+    let answer = node.ask_with(
+        ROOT,
+        "PUT",
+        "/-/policies/readers",
+        &headers,
+        Some(body.as_bytes()),
+    );
+    assert_eq!(answer.status, 204);
+    browser.press("Save");
+    browser.says("dialog .warning", "Somebody has changed this policy");
+    assert_eq!(
+        node.read("/-/identities").json()["policies"]["readers"],
+        other
+    );
+}
