@@ -39,19 +39,41 @@ export function arrange(element, children) {
   children.forEach((child, at) => { if (element.childNodes[at] !== child) element.insertBefore(child, element.childNodes[at] ?? null); });
 }
 
+const isShown = (element) => element.getClientRects().length > 0;
+
 /**
- * Calls `change`, which draws in `place`, and puts the focus back if that took it away: to what had it, or what is called the same in
- * what has the same `data-id`, or else to the place.
+ * Notes what has the focus in `place`, and returns a function that puts the focus back if it was lost. If that element is gone, the focus
+ * goes to the one with the same name and `data-id`, or else to the nearest part of the page that is left.
  */
-export function keepFocus(place, change) {
-  const held = place.contains(document.activeElement) ? document.activeElement : null;
+export function rememberFocus(place) {
+  const around = [];
+  for (let each = document.activeElement; place.contains(each); each = each.parentElement) around.push(each);
+  const [held] = around;
   const id = held?.closest('[data-id]')?.getAttribute('data-id');
-  change();
-  if (!held || held === document.activeElement) return;
   const called = (element) => element.getAttribute('aria-label') ?? element.textContent;
-  const part = [...place.querySelectorAll('[data-id]')].find((each) => each.dataset.id === id);
-  const like = [...part?.querySelectorAll(held.localName) ?? []].find((each) => called(each) === called(held));
-  (held.isConnected ? held : like ?? place).focus({ preventScroll: true });
+
+  function successor(nearest) {
+    const part = id ? [nearest, ...nearest.querySelectorAll('[data-id]')].find((each) => each.dataset.id === id) : nearest;
+    const like = [...part?.querySelectorAll(held.localName) ?? []].find((each) => called(each) === called(held) && isShown(each));
+    return like ?? part ?? nearest;
+  }
+
+  return () => {
+    if (!held || (document.activeElement !== document.body && isShown(document.activeElement))) return;
+    const nearest = around.find(isShown);
+    if (!nearest) return;
+    const target = nearest === held ? held : successor(nearest);
+    // A row or a card accepts the focus only with this attribute.
+    if (target.tabIndex < 0) target.setAttribute('tabindex', '-1');
+    target.focus({ preventScroll: true });
+  };
+}
+
+/** Calls `change`, which draws in `place`, and puts the focus back if that took it away. */
+export function keepFocus(place, change) {
+  const restoreFocus = rememberFocus(place);
+  change();
+  restoreFocus();
 }
 
 /** Says something to who listens to the page instead of seeing it, without moving the focus. */
@@ -70,7 +92,9 @@ export function toast(text, milliseconds = 8000) {
 
 /** Opens a modal dialog, which removes itself when it is closed. */
 export function dialog(title, ...content) {
-  const element = h('dialog', { 'aria-label': title, onclose: () => element.remove() }, h('h2', null, title), ...content);
+  // The browser returns the focus only if the button that opened the dialog is still there.
+  const restoreFocus = rememberFocus(document.getElementById('page'));
+  const element = h('dialog', { 'aria-label': title, onclose: () => { element.remove(); restoreFocus(); } }, h('h2', null, title), ...content);
   document.body.append(element);
   element.showModal();
   return element;
@@ -95,6 +119,11 @@ export const menu = (title, ...items) => h('details', { className: 'menu' }, h('
 addEventListener('click', ({ target }) => {
   for (const open of document.querySelectorAll('.menu[open]')) if (target !== open.firstChild) open.removeAttribute('open');
 });
+// An item is hidden once it was chosen, so the menu's button takes the focus before the item can open a dialog.
+addEventListener('click', ({ target }) => {
+  if (target instanceof Element) target.closest('.menu > div')?.parentElement.querySelector('summary').focus();
+}, true);
+addEventListener('focusin', () => document.querySelector('.menu[open]:not(:focus-within)')?.removeAttribute('open'));
 addEventListener('keydown', ({ key }) => {
   const open = document.querySelector('.menu[open]');
   if (open && key === 'Escape') { open.removeAttribute('open'); open.querySelector('summary').focus(); }

@@ -1,6 +1,6 @@
 // Selects several files and folders, and offers what can be done with them.
 
-import { confirmed, copyButton, h, show, toast } from '../dom.js';
+import { confirmed, copyButton, h, keepFocus, rememberFocus, show, toast } from '../dom.js';
 import { asked, why } from '../notices.js';
 import { isPrivate, may } from '../rights.js';
 import { file as one, files as texts, general } from '../texts.js';
@@ -33,19 +33,20 @@ export function selection(draw, reload) {
       !entries.some(isPrivate) && copyButton(entries.map((entry) => entry.url).join('\n'), texts.copyLinks, 'quiet small'),
       mayMove ? [entries.length === 1 && button(texts.rename, () => rename(current()[0])), button(texts.move, () => moveAll(current()))] : null,
       mayAll('delete') && button(one.remove, () => removeAll(current()), 'danger small'),
-      button(texts.selectNone, () => { chosen.clear(); offer(); draw(); }));
+      button(texts.selectNone, () => { chosen.clear(); keepFocus(bar.parentElement, offer); draw(); }));
   }
 
   /** Applies an action to each entry, until one fails or `signal` stops it. What is left stays selected. */
   async function apply(entries, action, signal) {
     let done = 0;
+    const restoreFocus = rememberFocus(bar.parentElement);
     bar.inert = true;
     try {
       for (const entry of entries) {
         await action(entry, () => { show(said, texts.working(++done)); signal?.throwIfAborted(); });
         chosen.delete(nameOf(entry));
       }
-    } finally { bar.inert = false; offer(); reload(); }
+    } finally { bar.inert = false; offer(); restoreFocus(); reload(); }
   }
 
   async function removeAll(entries) {

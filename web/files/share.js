@@ -97,6 +97,8 @@ function offer(target, onRevoked) {
       create.disabled = true;
       await sendJson('POST', '/-/links', asked).then((link) => showShared(link, asked), refuse);
       create.disabled = false;
+      // A button loses the focus while it is disabled.
+      if (create.isConnected) create.focus();
     }
     show(body, h('form', { className: 'fields', onsubmit }, labelled(texts.who, who), fields, h('div', { className: 'row end' }, closeButton(), create)));
     who.focus();

@@ -1,6 +1,6 @@
 // The upload queue, with its progress and its results. Uploads continue when the user switches to another view.
 
-import { action, announce, copyButton, h, show } from '../dom.js';
+import { action, announce, copyButton, h, keepFocus, show } from '../dom.js';
 import { called, date, size, tame } from '../format.js';
 import { why } from '../notices.js';
 import { isPrivate, may } from '../rights.js';
@@ -25,7 +25,7 @@ let finished = 0;
 let [endedBytes, waitingBytes] = [0, 0];
 let done = () => {};
 
-const button = (text, onclick, label) => action(text, onclick, 'quiet small', label);
+const button = (text, onclick, label) => action(text, () => keepFocus(section.parentElement, onclick), 'quiet small', label);
 const list = h('ul', { className: 'uploads' });
 const links = () => [...list.querySelectorAll('.link')].map((link) => link.textContent);
 const summary = h('span', { className: 'soft summary' });

@@ -97,7 +97,4 @@ function edit(form, state, done) {
 
   const fields = h('div', { className: 'fields setting', oninput: warn, onchange: warn }, [field.element].flat(Infinity));
   asked(form.title, [h('p', { className: 'soft' }, form.lead), fields, warnings], texts.save, save);
-  // The cards may have been drawn again since the form was opened, and its button with them.
-  const button = () => /** @type {HTMLElement} */ (document.querySelector(`[data-id="${form.title}"] button`));
-  fields.closest('dialog').addEventListener('close', () => button()?.focus());
 }

@@ -265,3 +265,34 @@ fn everything_is_reached_by_the_keyboard_and_every_view_is_announced() {
             .starts_with("Network")
     );
 }
+
+#[test]
+fn the_focus_returns_from_a_dialog_whose_button_is_gone() {
+    const ENTER: &str = "\u{e007}";
+    const ESCAPE: &str = "\u{e00c}";
+    let node = Node::alone();
+    node.put("/work/a.txt", b"a");
+    node.put("/work/b.txt", b"b");
+    let browser = Browser::at(&node.url("/#/buckets/work/"));
+    let has_focus = |selector: &str| {
+        let is_back = format!(
+            "!document.querySelector('dialog') && document.activeElement.matches('{selector}')"
+        );
+        browser.eventually(&format!("{selector} has the focus"), &is_back);
+    };
+    browser.press_in_menu("Connect");
+    browser.type_into("dialog button", ESCAPE);
+    has_focus(".menu summary");
+
+    browser.select("a.txt");
+    browser.press("Rename");
+    browser.answer("c.txt");
+    browser.says(".blobs", "c.txt");
+    has_focus(".card:has(.blobs)");
+
+    browser.select("b.txt");
+    browser.press("Delete");
+    browser.type_into("dialog button[value=yes]", ENTER);
+    browser.says(".toast", "Deleted");
+    has_focus(".card:has(.blobs)");
+}
