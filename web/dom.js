@@ -8,7 +8,8 @@ const SVG = 'http://www.w3.org/2000/svg';
 
 function fill(element, properties, children) {
   for (const [name, value] of Object.entries(properties ?? {})) {
-    if (value === undefined || value === null || value === false) continue;
+    // Unlike the other properties, `spellcheck` is on by default.
+    if (value === undefined || value === null || (value === false && name !== 'spellcheck')) continue;
     if (name.startsWith('on')) element.addEventListener(name.slice(2), value);
     else if (name in element && !(element instanceof SVGElement) && !name.includes('-') && name !== 'list') element[name] = value;
     else element.setAttribute(name, value === true ? '' : value);

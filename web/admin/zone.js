@@ -43,7 +43,8 @@ function zoneForm(nameServers, text) {
 
   async function save(name, reload) {
     wrongLine.hidden = true;
-    const change = { name_servers: servers.value.split(/[\s,]+/).filter(Boolean), zone_file: file.value.trim() ? file.value : undefined };
+    // Without a file the node keeps the records, so only a new domain may go without one.
+    const change = { name_servers: servers.value.split(/[\s,]+/).filter(Boolean), zone_file: text || file.value.trim() ? file.value : undefined };
     try {
       const result = await sendJson('PATCH', domainPath(name), change);
       reload();

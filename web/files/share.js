@@ -87,7 +87,7 @@ function offer(target, onRevoked) {
 
   function showChoices() {
     const { fields, request } = linkForm(target);
-    const who = h('select', { onchange: () => { fields.hidden = who.value === 'keys'; } }, options(Object.entries(texts.audiences)));
+    const who = h('select', { onchange: () => { fields.hidden = who.value === 'keys'; create.formNoValidate = fields.hidden; } }, options(Object.entries(texts.audiences)));
     const page = `${location.origin}/${target.id ? fileLink(target.id) : folderLink(target.bucket, target.key)}`;
     const create = h('button', null, texts.create);
     async function onsubmit(event) {
@@ -120,9 +120,9 @@ function qrCode(target, url) {
 /** The fields of a new link, and a function that gives the request for it. */
 function linkForm(target) {
   const period = Object.assign(h('select', null, options(texts.periods)), { value: String(WEEK) });
-  const gibibytes = h('input', { type: 'number', min: 0.001, step: 'any', value: 10 });
+  const gibibytes = h('input', { type: 'number', min: 0.001, step: 'any', value: 10, required: true, disabled: true });
   const quota = Object.assign(labelled(texts.quota, gibibytes), { hidden: true });
-  const rights = h('select', { name: 'rights', onchange: () => { quota.hidden = rights.value === 'read'; } }, options(Object.entries(texts.presets)));
+  const rights = h('select', { name: 'rights', onchange: () => { quota.hidden = rights.value === 'read'; gibibytes.disabled = quota.hidden; } }, options(Object.entries(texts.presets)));
   const [password, name] = [h('input', { type: 'password', autocomplete: 'new-password' }), h('input', { maxLength: 64 })];
   const takesUploads = !target.id && !target.hasPublicFiles && may('create', target.bucket, target.key);
   return {

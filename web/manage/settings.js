@@ -57,7 +57,7 @@ function namesAndOrigins(json) {
 }
 
 function siteFile(toml) {
-  const field = h('textarea', { value: toml, rows: 16, className: 'code', autocapitalize: 'none' });
+  const field = h('textarea', { value: toml, rows: 16, className: 'code', autocapitalize: 'none', spellcheck: false });
   return { fields: [labelled(texts.file, field)], result: () => field.value };
 }
 

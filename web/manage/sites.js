@@ -101,7 +101,7 @@ function purgeForm(names) {
     const typed = path.value.trim();
     const url = /^https?:\/\//i.test(typed) ? typed : `https://${host.value}/${typed.replace(/^\//, '')}`;
     ask(`/-/purges?${new URLSearchParams({ url, prefix: String(isPrefix.checked) })}`, { method: 'POST' }).then((answer) => answer.json())
-      .then(({ confirmed, unconfirmed }) => { event.target.reset(); toast(texts.purged(confirmed, unconfirmed)); }, failed);
+      .then(({ confirmed, unconfirmed }) => { path.value = ''; isPrefix.checked = false; toast(texts.purged(confirmed, unconfirmed)); }, failed);
   };
   return h('form', { className: 'row', onsubmit }, names.length > 1 && h('label', null, texts.host, host),
     h('label', { className: 'grow' }, texts.path, path), h('label', { className: 'check' }, isPrefix, texts.below), h('button', null, texts.purge));

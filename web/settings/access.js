@@ -7,7 +7,7 @@ const BLOCKS = ['block_acls', 'ignore_acls', 'block_policy', 'ignore_policy'];
 const METHODS = ['GET', 'HEAD', 'PUT', 'POST', 'DELETE'];
 
 /** The empty prefix stands for the whole bucket. */
-const prefixes = reshaped(record({ isWhole: check(publicAccess.whole), folders: lines(publicAccess.folders, { placeholder: 'images/' }) }),
+const prefixes = reshaped(record({ isWhole: check(publicAccess.whole), folders: lines(publicAccess.folders, { placeholder: 'e.g. images/' }) }),
   (stored) => ({ isWhole: stored?.includes(''), folders: stored?.filter(Boolean) }),
   ({ isWhole, folders = [] }) => (isWhole || folders.length ? [...isWhole ? [''] : [], ...folders] : null));
 
@@ -16,10 +16,10 @@ const blocks = reshaped(record(Object.fromEntries(BLOCKS.map((name) => [name, ch
   (edited) => (Object.values(edited).some(Boolean) ? { ...Object.fromEntries(BLOCKS.map((name) => [name, false])), ...edited } : null));
 
 const corsRule = record({
-  origins: lines(cors.origins, { required: true, placeholder: 'https://app.example.org' }),
+  origins: lines(cors.origins, { required: true, placeholder: 'e.g. https://app.example.org' }),
   methods: several(cors.methods, METHODS.map((method) => [method, method])),
-  headers: lines(cors.headers, { placeholder: '*' }),
-  exposed: lines(cors.exposed, { placeholder: 'ETag' }),
+  headers: lines(cors.headers, { placeholder: 'e.g. *' }),
+  exposed: lines(cors.exposed, { placeholder: 'e.g. ETag' }),
   max_age: number(cors.maxAge, { min: '-1' }),
   id: text(cors.id),
 });

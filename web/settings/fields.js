@@ -145,6 +145,8 @@ export const tagPairs = list(texts.tag,
 export const folded = (summary, field, isUsed) => (stored) => {
   const inner = field(stored);
   const element = h('details', { open: isUsed(stored) }, h('summary', null, summary), h('div', { className: 'fields' }, [inner.element].flat(Infinity)));
+  // The browser cannot point at a wrong field that is hidden, and would refuse to save without a word.
+  element.addEventListener('invalid', () => { element.open = true; }, true);
   return { element, value: inner.value };
 };
 

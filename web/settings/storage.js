@@ -70,7 +70,7 @@ export const storageForms = [{
     most !== null && quota.most(exactSize(most)), files !== null && quota.mostFiles(files), most === null && files === null && quota.none,
     bucket.usage && quota.used(bucket.usage),
   ],
-  field: () => record({ max_bytes: bytes(quota.bytes, { placeholder: '10 GiB' }), max_objects: number(quota.files, { min: '0' }) }),
+  field: () => record({ max_bytes: bytes(quota.bytes, { placeholder: 'e.g. 10 GiB' }), max_objects: number(quota.files, { min: '0' }) }),
   warnings(_, after, { bucket: { usage } }) {
     const isFull = usage && (usage.bytes + usage.unfinished_bytes >= (after.max_bytes ?? Infinity) || usage.objects >= (after.max_objects ?? Infinity));
     return [isFull && `${quota.used(usage)} ${quota.full}`];

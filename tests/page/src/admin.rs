@@ -95,6 +95,10 @@ fn a_zone_file_with_an_error_is_refused_at_its_line_and_no_edit_overwrites_anoth
     assert_eq!(stored(), before);
     assert_accessible(&browser);
 
+    set_zone_file(&browser, "\n");
+    browser.press("Save");
+    browser.says("dialog .warning", "has no records");
+
     set_zone_file(&browser, "new A 192.0.2.2\n");
     browser.press("Save");
     browser.says("dialog .listed", "192.0.2.1");
