@@ -133,6 +133,9 @@ addEventListener('keydown', ({ key }) => {
 /** The options of a `select`, from pairs of a value and a text. */
 export const options = (pairs) => pairs.map(([value, text]) => h('option', { value }, text));
 
+/** Shows what is between backticks as code. */
+export const withCode = (text) => text.split('`').map((part, at) => (at % 2 ? h('code', null, part) : part));
+
 /** A field with its label. */
 export const labelled = (text, field) => h('label', null, text, field);
 

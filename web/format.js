@@ -58,6 +58,9 @@ export const tame = (name) => name.replace(/[\u0000-\u001f\u007f-\u009f\u061c\u2
 /** Whether a text is a GUID as the node writes it. */
 export const isId = (text) => /^[0-9a-f]{8}-([0-9a-f]{4}-){3}[0-9a-f]{12}$/.test(text);
 
+/** Whether the writer of a version is the ordered log, which writes for all nodes in a strong bucket. */
+export const isLog = (writer) => writer.startsWith('fffffff');
+
 /** Whether a GUID is made from a bucket and a key. */
 export const isOfKey = (id) => /^.{14}8.{4}[ab]/.test(id);
 

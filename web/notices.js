@@ -1,7 +1,7 @@
 // Empty states, error messages and the offline banner.
 
 import { Refused, Unreachable } from './api.js';
-import { announce, closeButton, dialog, h, show, toast } from './dom.js';
+import { announce, closeButton, dialog, h, show, toast, withCode } from './dom.js';
 import { onReachable } from './live.js';
 import { general } from './texts.js';
 
@@ -28,11 +28,11 @@ export function whileUnreachable(text) {
 
 /** Something failed; `again` tries it once more. */
 export const problem = (error, again) => h('div', { className: 'notice bad', role: 'alert' },
-  h('p', { className: 'strong' }, general.failed(why(error))),
+  h('p', { className: 'strong' }, withCode(general.failed(why(error)))),
   again ? h('button', { type: 'button', className: 'quiet', onclick: again }, general.retry) : null);
 
 /** Tells that an action has failed. */
-export const failed = (error) => toast(general.failed(why(error)));
+export const failed = (error) => toast(h('span', null, withCode(general.failed(why(error)))));
 
 /**
  * A dialog with a form. It stays open and shows the error if `submit` fails.
@@ -48,7 +48,11 @@ export function asked(title, fields, yes, submit) {
       const next = await submit(closed.signal);
       element.close();
       next?.();
-    } catch (error) { Object.assign(refusal, { hidden: false, textContent: why(error) }).scrollIntoView({ block: 'nearest' }); }
+    } catch (error) {
+      show(refusal, withCode(why(error)));
+      refusal.hidden = false;
+      refusal.scrollIntoView({ block: 'nearest' });
+    }
     button.disabled = false;
     // A button loses the focus while it is disabled.
     if (element.open && !element.contains(document.activeElement)) button.focus();

@@ -141,7 +141,7 @@ export const versions = {
 };
 
 export const placement = {
-  copies: 'Copies of each file', kept: 'Stored on this node', trash: 'Trash on this node', cached: 'Cached on this node', short: 'Under-replicated', open: 'In the repair queue',
+  copies: 'Copies of each file', kept: 'Stored on this node', trash: 'Trash on this node', cached: 'Cached on this node', short: 'Queued for another copy', open: 'In the repair queue',
   code: 'Erasure code, or else copies', usable: 'Usable space of the network',
   codeError: (why) => `New files get whole copies, because ${why}.`,
   draining: ({ kept, damaged, unfinished_uploads: unfinished }) => {

@@ -2,10 +2,9 @@
 
 import { note, records } from '../access/records.js';
 import { ask, read } from '../api.js';
-import { action, confirmed, copyButton, h, keepFocus, show } from '../dom.js';
+import { action, confirmed, copyButton, h, keepFocus, show, withCode } from '../dom.js';
 import { tame } from '../format.js';
 import { inTurn } from '../live.js';
-import { withCode } from '../manage/checks.js';
 import { failed, notice, problem } from '../notices.js';
 import { may } from '../rights.js';
 import { general } from '../texts.js';

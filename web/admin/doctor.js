@@ -1,15 +1,14 @@
 // The doctor view: the findings of `gossip-cdn doctor`. The node runs the checks, so none of their rules is here.
 
 import { read } from '../api.js';
-import { copyButton, h } from '../dom.js';
+import { copyButton, h, withCode } from '../dom.js';
 import { tame } from '../format.js';
-import { withCode } from '../manage/checks.js';
 import { general } from '../texts.js';
 import { checkedCard, enter, sentence } from './frame.js';
 import { doctor as texts } from './texts.js';
 
 /** The verdicts with the classes of their chips, the worst first. */
-const VERDICTS = { fault: 'chip warn dead', warning: 'chip warn', unknown: 'chip', fine: 'chip good' };
+const VERDICTS = { fault: 'chip bad', warning: 'chip warn', unknown: 'chip', fine: 'chip good' };
 
 export function doctorView(place) {
   if (enter(place, 'doctor', texts.lead, 'admin')) place.append(checkedCard(texts.findings, check));

@@ -1,8 +1,7 @@
 // The API reference, which is drawn from the node's OpenAPI document. It needs no key.
 
 import { isLocked, read } from '../api.js';
-import { announce, h, labelled, show } from '../dom.js';
-import { withCode } from '../manage/checks.js';
+import { announce, h, labelled, show, withCode } from '../dom.js';
 import { notice, problem } from '../notices.js';
 import { general, titles } from '../texts.js';
 import { reference as texts } from './texts.js';

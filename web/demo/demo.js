@@ -2,7 +2,7 @@
 
 import { read } from '../api.js';
 import { arrange, h, show } from '../dom.js';
-import { brief } from '../format.js';
+import { brief, isLog } from '../format.js';
 import { outcome } from './controls.js';
 import { messageColumn } from './messages.js';
 import { noteColumn } from './note.js';
@@ -18,7 +18,7 @@ const noteColumns = h('ul', { className: 'per-node' });
 const messageColumns = h('ul', { className: 'per-node' });
 /** The name and the two columns of each node, by its id. */
 const known = new Map();
-const nameOf = (id) => known.get(id)?.name ?? (id.startsWith('fffffff') ? note.log : brief(id));
+const nameOf = (id) => known.get(id)?.name ?? (isLog(id) ? note.log : brief(id));
 
 function draw(demo) {
   drawPicture(demo);

@@ -2,7 +2,7 @@
 
 import { credentials, read } from '../api.js';
 import { commands, confirmed, h, show } from '../dom.js';
-import { brief, called, count, date, host, size, tame } from '../format.js';
+import { brief, called, count, date, host, isLog, size, tame } from '../format.js';
 import { calmly, follow } from '../live.js';
 import { mark } from '../network/marks.js';
 import { failed, notice, problem } from '../notices.js';
@@ -116,7 +116,7 @@ function facts(blob, found) {
   const clock = Object.entries(blob.clock);
   const rows = [
     [texts.size, `${size(blob.size)}${blob.size >= 1024 ? ` (${count(blob.size)} bytes)` : ''}`], [texts.type, blob.media_type],
-    [texts.written, `${date(blob.created)}, ${texts.by} ${brief(blob.writer)}`], [texts.id, h('code', null, blob.id)],
+    [texts.written, [date(blob.created), !isLog(blob.writer) && `, ${texts.by} ${brief(blob.writer)}`]], [texts.id, h('code', null, blob.id)],
     ...['blake3', 'sha256'].filter((name) => blob[name]).map((name) => [texts[name], h('code', null, blob[name])]),
     [texts.version, h('code', null, blob.version)],
   ];

@@ -31,8 +31,10 @@ function bucketList(place) {
   const body = h('div', null, h('p', { className: 'soft' }, general.loading));
   const more = h('button', { type: 'button', className: 'quiet', onclick: () => { wanted += 1; load(); } }, general.more);
   let wanted = 1;
+  // That view counts only whole buckets, and would look empty to a key for a folder.
+  const seesSpace = may('read') || places('read').some(({ prefix }) => !prefix);
   place.append(h('section', { className: 'card' }, h('div', { className: 'row between' }, h('h2', null, texts.title),
-    h('span', { className: 'row aside' }, h('a', { href: '#/space' }, texts.space), trashLink('', titles.trash))), body));
+    h('span', { className: 'row aside' }, seesSpace && h('a', { href: '#/space' }, texts.space), trashLink('', titles.trash))), body));
   const load = inTurn(async () => {
     try {
       const pages = [];

@@ -1,7 +1,7 @@
 // Whether the host names of sites lead to the nodes and have certificates, and whether their origins answer.
 
 import { read } from '../api.js';
-import { copyButton, h, show } from '../dom.js';
+import { copyButton, h, show, withCode } from '../dom.js';
 import { tame } from '../format.js';
 import { why } from '../notices.js';
 import { general } from '../texts.js';
@@ -13,9 +13,6 @@ const COLOURS = { fine: 'good', warning: 'warn' };
 export const readChecks = (site) => read(site ? `/-/names?${new URLSearchParams({ site })}` : '/-/names');
 
 const chip = ([kind, { state }]) => h('span', { className: `chip ${COLOURS[state] ?? ''}` }, texts[kind][state]);
-
-/** Shows what is between backticks as code. */
-export const withCode = (text) => text.split('`').map((part, at) => (at % 2 ? h('code', null, part) : part));
 
 function explanation(subject, { state, detail, remedy, records }, isBrief) {
   const zone = records.join('\n');

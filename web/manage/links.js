@@ -31,7 +31,7 @@ function row(link, done) {
   const path = tame(decodeURIComponent(link.path).replace(/^\/(blobs\/[^/]+\/|-\/buckets\/)?/, ''));
   const rights = [link.read && texts.read, link.quota && texts.uploads(link.used, link.quota)].filter(Boolean).join(', ');
   async function end() {
-    if (await confirmed(keys.revokeTitle(tame(link.name) || path), texts.revokeText, keys.revoke, general.cancel)) ask(`/-/links/${link.id}`, { method: 'DELETE' }).then(done, failed);
+    if (await confirmed(texts.revokeTitle(tame(link.name) || path), texts.revokeText, keys.revoke, general.cancel)) ask(`/-/links/${link.id}`, { method: 'DELETE' }).then(done, failed);
   }
   return h('tr', { 'data-id': link.id },
     h('th', { scope: 'row' }, iconOf({ isFolder: path.endsWith('/'), name: path }), h('span', { className: 'name' }, path), h('span', { className: 'soft silent' }, tame(link.name))),

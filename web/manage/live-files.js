@@ -12,7 +12,7 @@ import { fileLink, folderLink } from '../files/addresses.js';
 const MAX_ROWS = 100;
 
 const texts = {
-  title: (number) => `Files of the live release (${number})`, search: 'Search the release', releases: 'Releases',
+  title: (number) => `Files of release ${number}, which is live`, search: 'Search the release', releases: 'Releases',
   more: (number) => `And ${files.counted(number)} more. Search to find one.`,
   stored: 'The folder -/ below stores the files of all releases and previews.',
 };

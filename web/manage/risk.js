@@ -25,7 +25,7 @@ export function riskView(place) {
       after = page.next;
     }
     const heads = [files.size, files.copies].map((text) => h('th', { scope: 'col', className: 'number' }, text));
-    const table = h('table', null, h('thead', null, h('tr', null, h('th', { scope: 'col' }, files.name), heads)), h('tbody', null, found.sort((a, b) => a.copies - b.copies).map(row)));
+    const table = h('table', null, h('thead', null, h('tr', null, h('th', { scope: 'col' }, files.name), heads)), h('tbody', null, found.sort((a, b) => a.copies - b.copies || called(a).localeCompare(called(b))).map(row)));
     show(body, found.length ? table : notice(texts.none), after !== null && h('p', { className: 'soft' }, texts.more));
   }
 

@@ -42,7 +42,7 @@ export function sitesView(place, name) {
   const none = h('section', { className: 'card' }, notice(texts.none), commands(texts.first));
   function draw(sites) {
     const checking = sites.size > 0 && may('admin') && readChecks();
-    show(body, sites.size ? h('div', { className: 'columns' }, [...sites].map(([site, hosts]) => entry(site, hosts, checking))) : none);
+    show(body, sites.size ? h('div', { className: 'columns' }, [...sites.keys()].sort().map((site) => entry(site, sites.get(site), checking))) : none);
   }
   const load = () => readSites().then((sites) => keepFocus(body, () => draw(sites)), (error) => show(body, problem(error)));
   load();

@@ -66,6 +66,7 @@ export const policies = {
 export const links = {
   lead: 'These links open a file or a folder without a key. To make one, choose Share there.', none: 'No links.',
   target: 'Opens', rights: 'Allows', read: 'viewing', password: 'password', uploads: (used, quota) => `uploads: ${size(used)} of ${size(quota)}`,
+  revokeTitle: (name) => `Revoke the link “${name}”?`,
   revokeText: 'Nobody can use this link any more. The files stay where they are.',
   revokeOther: 'Revoke another link', paste: 'Paste the link',
   signed: 'The long links that uploads return are not stored, so they are not listed.',

@@ -32,8 +32,10 @@ function introduce(done) {
 /** The buttons of a member's row. `self` is this node's own entry. */
 export function memberButtons(member, self, done) {
   if (!mayChangeNodes()) return null;
+  // The table keeps a button that reads the same. The title makes it differ once the member's name is known.
   const button = (text, action) => h('button', {
-    type: 'button', className: action === expel ? 'danger small apart' : 'quiet small', 'aria-label': `${text} ${host(member.address)}`, onclick: () => action(member).then(done, failed),
+    type: 'button', title: `${text} ${nameOf(member)}`,
+    className: action === expel ? 'danger small apart' : 'quiet small', 'aria-label': `${text} ${host(member.address)}`, onclick: () => action(member).then(done, failed),
   }, text);
   const isGone = member.state === 'dead' || member.state === 'left';
   const mayExpel = !member.self && self.has_owner_key && member.owner === self.owner;

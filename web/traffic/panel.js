@@ -1,7 +1,7 @@
 // The traffic of all nodes for a site, a bucket or everything: figures, graphs, the reasons for misses, and top lists.
 
 import { read } from '../api.js';
-import { arrange, figures, h, keepFocus, options, show } from '../dom.js';
+import { arrange, figures, h, keepFocus, options, show, withCode } from '../dom.js';
 import { clock, count, host, size, span, tame } from '../format.js';
 import { inTurn } from '../live.js';
 import { notice, problem } from '../notices.js';
@@ -80,9 +80,6 @@ function draw(place, { requests, sent, latency }, traffic, seconds) {
 }
 
 const percent = (part, whole) => (whole ? `${Number((100 * part / whole).toFixed(1))}%` : '–');
-
-/** A sentence whose words between backticks are code. */
-const withCode = (sentence) => sentence.split('`').map((part, at) => (at % 2 ? h('code', null, part) : part));
 
 function warnings(traffic) {
   const down = Object.entries(traffic.origins).filter(([, nodes]) => nodes.length).map(([url, nodes]) => `${url} is ${texts.down(nodes)}.`);
