@@ -136,7 +136,7 @@ export const operating = { doctor: 'Doctor', dns: 'DNS', certificates: 'Certific
 
 export const versions = {
   title: 'Earlier versions and deleted files', none: 'This folder has no versions.',
-  state: 'State', actions: 'Actions', current: 'current', earlier: 'earlier', deleted: 'deleted',
+  state: 'State', current: 'current', earlier: 'earlier', deleted: 'deleted',
   restore: 'Restore', restored: (name) => `Restored ${name}.`,
 };
 

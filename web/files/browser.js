@@ -82,7 +82,8 @@ const download = (entry) => anchor(entry.folder ? { id: entry.id } : entry, { cl
 function table(entries, selected) {
   const hasCopies = entries.some((entry) => entry.copies !== undefined);
   const row = (entry) => h('tr', { 'data-id': entry.id ?? entry.key },
-    h('th', { scope: 'row' }, selected.box(entry), iconOf(entry), h('a', { href: linkOf(entry), className: 'name' }, entry.name), entry.conflict ? h('span', { className: 'chip warn' }, texts.conflict) : null),
+    h('th', { scope: 'row' }, h('div', { className: 'entry' },
+      selected.box(entry), iconOf(entry), h('a', { href: linkOf(entry), className: 'name' }, entry.name), entry.conflict ? h('span', { className: 'chip warn' }, texts.conflict) : null)),
     h('td', { className: 'number' }, entry.isFolder ? null : size(entry.size)),
     hasCopies ? h('td', { className: entry.copies === 0 ? 'number wide dead strong' : 'number wide' }, entry.copies?.toString()) : null,
     h('td', { className: 'number' }, entry.isFolder ? null : when(entry.created)),

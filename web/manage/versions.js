@@ -1,7 +1,7 @@
 // The earlier versions and the deleted files below a folder, to download or to restore.
 
 import { ask, read } from '../api.js';
-import { h, keepFocus, show, toast, when } from '../dom.js';
+import { action, h, keepFocus, show, toast, when } from '../dom.js';
 import { size, tame } from '../format.js';
 import { failed, notice, problem } from '../notices.js';
 import { may } from '../rights.js';
@@ -23,8 +23,8 @@ export function versionsOf(bucket, prefix) {
       }
       const rows = pages.flatMap((page) => page.versions).map(row);
       const more = h('button', { type: 'button', className: 'quiet', onclick: () => { wanted += 1; load(); } }, general.more);
-      const heads = [files.name, texts.state, files.size, files.modified, texts.actions].map((head) => h('th', { scope: 'col' }, head));
-      const table = h('table', { className: 'versions' }, h('thead', null, h('tr', null, heads)), h('tbody', null, rows));
+      const heads = [files.name, texts.state, files.size, files.modified].map((head) => h('th', { scope: 'col' }, head));
+      const table = h('table', { id: 'versions', className: 'stacked' }, h('thead', null, h('tr', null, heads, h('td'))), h('tbody', null, rows));
       keepFocus(body, () => show(body, rows.length ? table : notice(texts.none), pages.at(-1).next ? more : null));
     } catch (error) {
       show(body, problem(error, load));
@@ -36,9 +36,10 @@ export function versionsOf(bucket, prefix) {
     const restore = () => ask(`/-/versions/${bucket}?${new URLSearchParams({ key, version })}`, { method: 'POST' })
       .then(() => { toast(texts.restored(name)); load(); }, failed);
     return h('tr', { 'data-id': `${version}/${key}` }, h('th', { scope: 'row' }, name),
-      h('td', null, id ? (latest ? texts.current : texts.earlier) : texts.deleted), h('td', null, id ? size(bytes) : ''), h('td', null, when(created)),
-      h('td', null, h('div', { className: 'row' }, id ? anchor({ id }, { href: `/blobs/${id}?download`, download: '' }, files.download) : null,
-        id && !latest && may('write', bucket, key) ? h('button', { type: 'button', className: 'quiet', onclick: restore }, texts.restore) : null)));
+      h('td', { 'data-label': texts.state }, id ? (latest ? texts.current : texts.earlier) : texts.deleted),
+      h('td', { 'data-label': files.size }, id ? size(bytes) : null), h('td', { 'data-label': files.modified }, when(created)),
+      h('td', { className: 'act' }, id && !latest && may('write', bucket, key) ? [action(texts.restore, restore, 'quiet small'), ' '] : null,
+        id ? anchor({ id }, { className: 'button small', href: `/blobs/${id}?download`, download: '' }, files.download) : null));
   }
 
   return h('details', { className: 'card', ontoggle: (event) => event.target.open && load() }, h('summary', null, texts.title), body);

@@ -3,7 +3,7 @@
 use gossip_cdn_cluster::{Network, Node, eventually, send};
 
 use crate::access::{rules, violations};
-use crate::browser::Browser;
+use crate::browser::{Browser, Glass};
 
 const FILES: [(&str, &str); 3] = [
     (
@@ -100,9 +100,16 @@ fn a_deleted_file_is_listed_among_the_versions_and_comes_back() {
     );
     assert_eq!(node.put("/work/plans/a.txt", b"first").status, 201);
     assert!(node.delete("/work/plans/a.txt").status < 300);
-    let browser = Browser::at(&node.url("/#/buckets/work/plans/"));
+    let browser = Browser::through(Glass {
+        phone: true,
+        ..Glass::default()
+    });
+    browser.go(&node.url("/#/buckets/work/plans/"));
     browser.press("Earlier versions and deleted files");
-    browser.says("table.versions", "deleted");
+    browser.says("#versions", "deleted");
+    let lines = "const range = new Range(); range.selectNodeContents(document.querySelector('#versions \
+                 tbody td')); return range.getClientRects().length";
+    assert_eq!(browser.js(lines, vec![]), 1, "no word is broken");
     assert_eq!(violations(&browser, &rules()), [""; 0]);
     browser.press("Download");
     eventually("the earlier version is saved", || {
@@ -111,6 +118,6 @@ fn a_deleted_file_is_listed_among_the_versions_and_comes_back() {
             .is_some_and(|bytes| bytes == b"first")
     });
     browser.press("Restore");
-    browser.says("table.versions", "current");
+    browser.says("#versions", "current");
     assert_eq!(node.get("/work/plans/a.txt").body, b"first");
 }

@@ -84,6 +84,10 @@ fn the_bucket_of_a_site_lists_the_live_files_by_their_paths() {
     let browser = Browser::at(&node.url("/#/buckets/www/"));
     browser.says("#release", "notes.txt");
     assert_eq!(violations(&browser, &rules()), [""; 0]);
+    browser.press("More");
+    let left = "return document.querySelector('.menu > div').getBoundingClientRect().left";
+    assert!(browser.js(left, vec![]).as_f64().unwrap() >= 0.0);
+    browser.press("More");
     browser.press("index.html");
     browser.says("pre", "text of index.html");
 }
