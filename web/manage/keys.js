@@ -59,7 +59,9 @@ const hourFrom = (time) => `${date(time).slice(0, -3)}–${date(Date.parse(time)
 
 /** Revokes first and lists afterwards, because a revocation must work even if the node cannot make that list. */
 async function revoke(key, done) {
-  if (!await confirmed(texts.revokeTitle(nameOf(key)), texts.revokeText, texts.revoke, general.cancel)) return;
+  // After a rotation, two keys have the same name.
+  const id = h('p', null, `${texts.id}: `, h('code', null, key.id));
+  if (!await confirmed(texts.revokeTitle(nameOf(key)), texts.revokeText, texts.revoke, general.cancel, id)) return;
   await ask(keyPath(key.id), { method: 'DELETE' });
   done();
   await showRemains(key.id, nameOf(key), done);
