@@ -100,6 +100,7 @@ impl Kept {
     /// Returns the payload for a version that has these bytes. For an encrypted file, the payload
     /// is still in plain form, and the caller must encrypt it before the write.
     pub fn describe(&self, media_type: String, kind: PayloadKind) -> Payload {
+        // `Decrypted` marks the payload of an encrypted file while it is in plain form.
         let encryption = if self.is_encrypted || self.extent.is_encrypted() {
             PayloadEncryption::Decrypted
         } else {

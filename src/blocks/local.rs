@@ -24,11 +24,12 @@ pub(crate) struct Uploaded {
     staged: Staged,
     blocks: Blocks,
     /// Whether placement knows of the block, because a write has made a version with it.
-    is_written: bool,
+    is_known_to_placement: bool,
 }
 
 impl Blocks {
-    /// Returns where the bytes of an upload to `target` go while they arrive.
+    /// Returns where the bytes of an upload to `target` go while they arrive. They go to memory if
+    /// they will be pushed to other nodes, and to a file if this node is sure to keep them.
     pub(crate) fn staging_for(&self, target: Target) -> Staging {
         if self.driver.is_alone() {
             Staging::InFile
@@ -41,9 +42,9 @@ impl Blocks {
 }
 
 impl LocalBlock {
-    /// Wraps the block of an upload to `target`, and stores it now if the write is plain or this
-    /// node is alone. Otherwise it stays staged, because the core pushes it to its replicas, which
-    /// need not include this node.
+    /// Wraps the block of an upload to `target`. Stores it at once if the log does not order the
+    /// write, or if this node is alone. Otherwise it stays staged, because the core pushes it to
+    /// its replicas, which need not include this node.
     pub(crate) async fn uploaded(
         blocks: &Blocks,
         staged: Staged,
@@ -55,7 +56,7 @@ impl LocalBlock {
         Ok(Self::Uploaded(Box::new(Uploaded {
             staged,
             blocks: blocks.clone(),
-            is_written: false,
+            is_known_to_placement: false,
         })))
     }
 
@@ -69,13 +70,14 @@ impl LocalBlock {
 
     /// Notes that a write with this block has succeeded.
     ///
-    /// A retry may have been answered without a new record or a pin. Its block is then stored here,
-    /// because the nodes of the first attempt may be gone with their copies.
+    /// If the write only repeats an earlier one, it may have made no record or pin that keeps the
+    /// block. So the block is then saved here, because the nodes of the first attempt may be gone
+    /// with their copies.
     pub(crate) async fn on_written(&mut self, written: &Written) {
         let Self::Uploaded(uploaded) = self else {
             return;
         };
-        uploaded.is_written = !written.is_repeat;
+        uploaded.is_known_to_placement = !written.is_repeat;
         if written.is_repeat
             && let Err(error) = Box::pin(uploaded.save()).await
         {
@@ -96,8 +98,10 @@ impl Uploaded {
 }
 
 impl Drop for Uploaded {
+    /// Makes placement decide later where the block belongs, unless a write has told it of the
+    /// block.
     fn drop(&mut self) {
-        if !self.is_written {
+        if !self.is_known_to_placement {
             let Blocks { driver, tasks, .. } = &self.blocks;
             driver.reconsider_later(self.staged.block().hash, tasks);
         }

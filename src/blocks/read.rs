@@ -289,7 +289,8 @@ impl Reader {
         if store.is_arriving(block.hash) || demand.on_read(segment, range) {
             return Ok(true);
         }
-        // A replica needs the block anyway, so its reader only hurries the repair.
+        // If this node is a replica, it has to fetch the block anyway, so the first large read may
+        // start that.
         Ok(demand::is_substantial(segment, range) && self.should_keep(block).await?)
     }
 
@@ -327,9 +328,10 @@ impl Reader {
         drop(transfer);
     }
 
-    /// Opens a block whose bytes are passed on from `replicas`. If those are slow to begin, also
-    /// fetches the block, and returns the source that is ready first. Returns `None` if the
-    /// replicas fail.
+    /// Opens a block whose bytes are passed on from `replicas`. If those have not begun after
+    /// [`HOLDER_TIMEOUT`], also fetches the block into this node, provided that the read is large
+    /// and the cache has room. Returns the source that is ready first, or `None` if the replicas
+    /// fail before that.
     async fn pass_on(
         &self,
         missing: &Missing,
@@ -346,7 +348,8 @@ impl Reader {
             if !is_worth_fetching {
                 return None;
             }
-            self.open_stored(missing.clone(), None, stored_range.start)
+            let local_copy = None;
+            self.open_stored(missing.clone(), local_copy, stored_range.start)
                 .await
                 .ok()
         };
@@ -354,7 +357,8 @@ impl Reader {
             biased;
             reader = opening => {
                 let reader = Box::new(reader.ok()?);
-                let wanted = Box::new(self.wanted(missing.clone()));
+                // With this, the stream can still fetch the block if the replicas fail later.
+                let wanted = Box::new(self.wanted_block(missing.clone()));
                 Some(Opened::miss(Source::Remote(reader, Some(wanted))))
             }
             Some(opened) = fetching => Some(opened),

@@ -137,7 +137,7 @@ impl<'a> Receiver<'a> {
 
     /// Finishes the current block, starts to write it as a part, and begins the next block.
     async fn begin_next_block(&mut self) -> Result<(), Error> {
-        self.take_places().await?;
+        self.wait_for_admission().await?;
         let next = self.current.successor()?;
         let full_block = std::mem::replace(&mut self.current, next);
         let (segment, block) = full_block.finish().await?;
@@ -154,7 +154,7 @@ impl<'a> Receiver<'a> {
 
     /// Waits until the node's write queue admits the current block, which is complete. Fails if the
     /// queue refuses it.
-    async fn take_places(&mut self) -> Result<(), Error> {
+    async fn wait_for_admission(&mut self) -> Result<(), Error> {
         let places = self.ticket.on_block(self.current.plain_size());
         self.current.wait_for(places).await?.map_err(Error::Shed)
     }
@@ -169,7 +169,7 @@ impl<'a> Receiver<'a> {
         if let Some(hashers) = &mut self.hashers {
             hashers.flush();
         }
-        self.take_places().await?;
+        self.wait_for_admission().await?;
         let is_encrypted = self.current.is_encrypted();
         let (segment, block) = self.current.finish().await?;
         let mut kept = match self.parts {
@@ -182,6 +182,7 @@ impl<'a> Receiver<'a> {
         kept.ticket = self.ticket.clone();
         kept.is_encrypted = is_encrypted;
 
+        // There are hashers only if the caller has asked for the digests of the whole file.
         if let Some(mut hashers) = self.hashers {
             let Hashers { blake3, sha256 } = poll_fn(|context| hashers.poll_finish(context))
                 .await

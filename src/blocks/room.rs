@@ -60,8 +60,9 @@ impl Blocks {
     /// Reserves `bytes` for the upload of a block from the trash. If the disk is full, tries again
     /// up to [`CHECKS`] times, and then returns the error.
     ///
-    /// Unlike [`Self::await_room`], this needs no sign that room is coming, because the earlier
-    /// blocks of the restore give their room back once they are written.
+    /// Unlike [`Self::await_room`], this waits even if the store expects no room. The earlier
+    /// blocks of the restore may be second copies of stored ones, and then free their room once
+    /// they are written.
     pub(crate) async fn book_for_restore(
         &self,
         upload: &mut Upload,

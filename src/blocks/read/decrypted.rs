@@ -43,9 +43,9 @@ pub(super) fn stored_range(segment: Segment, range: Range<u64>) -> Range<u64> {
 }
 
 impl File {
-    /// Returns the block of `segment`, whose stored bytes come from `source`. Fails if it is
-    /// encrypted, and this file has no key for it.
-    pub(super) fn decrypted(
+    /// Wraps `source`, which has the stored bytes of `segment`, so that reads of it are decrypted
+    /// if necessary. Fails if the block is encrypted, and this file has no key for it.
+    pub(super) fn decrypted_block(
         &self,
         source: Source,
         segment: Segment,
@@ -96,8 +96,9 @@ impl Decryption {
             };
             let plain = Bytes::from(result.map_err(io::Error::other)?);
             if !plain.is_empty() {
-                // The plain bytes take the place of the stored ones in the budget. If that is used
-                // up, the stored chunks are small already.
+                // Charge the plain bytes to the budget in place of the stored ones. If the budget
+                // is used up, return them uncharged: they are few then, because the stored chunks
+                // are small.
                 let charged = self.budget.charge(plain.clone(), plain.len());
                 return Ok(Some((charged.unwrap_or(plain), self)));
             }

@@ -73,7 +73,8 @@ pub(super) fn is_substantial(segment: Segment, range: &Range<u64>) -> bool {
     counted_bytes(segment, range) >= segment.plain.size / SHARE
 }
 
-/// Returns how many plain bytes a read of `range` counts for.
+/// Returns how many plain bytes a read of `range` counts for. Any read of a small block counts as
+/// the whole block, because its holder reads all of it anyway.
 fn counted_bytes(segment: Segment, range: &Range<u64>) -> u64 {
     if segment.block.size <= SMALL_BLOCK {
         // The reads of an empty block have to count too.
@@ -87,8 +88,11 @@ fn counted_bytes(segment: Segment, range: &Range<u64>) -> u64 {
 /// becomes wanted once the reads add up to more bytes than it has.
 fn after_read(earlier: Option<Demand>, segment: Segment, range: &Range<u64>) -> Demand {
     let earlier_bytes = match earlier {
+        // A fetch has begun recently, and this read joins it.
         Some(Demand::Wanted(since)) if since.elapsed() < JOINING => return Demand::Wanted(since),
         Some(Demand::Asked(bytes)) => bytes,
+        // A block that is missing long after its fetch was probably evicted, so its count starts
+        // again.
         Some(Demand::Wanted(_)) | None => 0,
     };
     let bytes = earlier_bytes.saturating_add(counted_bytes(segment, range));

@@ -36,8 +36,8 @@ pub(super) struct WantedBlock {
 }
 
 impl Reader {
-    /// Returns what is needed to fetch a block.
-    pub(super) fn wanted(&self, missing: Missing) -> WantedBlock {
+    /// Pairs a `missing` block with this reader, so that the block can be fetched later.
+    pub(super) fn wanted_block(&self, missing: Missing) -> WantedBlock {
         WantedBlock {
             reader: self.clone(),
             missing,
@@ -52,7 +52,7 @@ impl Reader {
         local_copy: Option<BlockReader>,
         offset: u64,
     ) -> Result<Opened, Error> {
-        let wanted = self.wanted(missing);
+        let wanted = self.wanted_block(missing);
         match local_copy {
             // A complete block in memory needs no check.
             Some(BlockReader::Inline(bytes)) if bytes.len() as u64 == wanted.missing.size => {

@@ -80,8 +80,11 @@ async fn find_frames(block: &DecryptedBlock, range: &Range<u64>) -> io::Result<R
 }
 
 impl Decoder {
-    /// Decompresses the next frame, and returns wanted bytes of it together with the decoder.
-    /// Returns `None` at the end of the range.
+    /// Decompresses the frame in which the rest of the range begins, and returns its wanted bytes
+    /// together with the decoder. Returns `None` at the end of the range.
+    ///
+    /// If the budget is used up, returns only a small piece. The next call then decompresses the
+    /// same frame again.
     async fn next(mut self) -> io::Result<Option<(Bytes, Self)>> {
         if self.rest.is_empty() {
             return Ok(None);
@@ -99,7 +102,7 @@ impl Decoder {
         let cost = plain.len() + self.buffer.capacity();
         let charged = self.block.budget.charge(wanted.clone(), cost);
         let must_save_memory = charged.is_none();
-        // Without a budget, return a small copy, so that the frame's memory is freed.
+        // The copy is small, and lets the frame's memory be freed.
         let chunk = charged.unwrap_or_else(|| {
             Bytes::copy_from_slice(&wanted[..at_most(SMALL_CHUNK, wanted.len())])
         });

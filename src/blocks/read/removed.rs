@@ -60,6 +60,8 @@ impl Reader {
             }
             parts.finish().await?
         };
+        // The blocks are unchanged, so the original extent applies, with the hash of the whole
+        // file.
         kept.extent = file.extent.clone();
         kept.ticket = ticket.clone();
         Ok(kept)
@@ -91,6 +93,7 @@ impl Reader {
         ticket.on_block(block.size).await.map_err(Error::Shed)?;
 
         let staged = upload.stage().await.map_err(disk_error)?;
+        // Bytes with another hash or size mean that no node has provided an intact copy.
         if staged.block() != block {
             return Err(Error::NoHolder);
         }
@@ -108,9 +111,10 @@ impl Reader {
         }
         let range = 0..segment.plain.size;
         let stored_range = plain::first_needed(segment, &range);
+        let offset = 0;
         let source = if let Some(copy) = self.blocks().store.block(block.hash)?
             && let Ok(opened) = self
-                .open_stored(Missing::new(block, file.key), Some(copy), 0)
+                .open_stored(Missing::new(block, file.key), Some(copy), offset)
                 .await
         {
             opened.source
@@ -121,7 +125,7 @@ impl Reader {
         } else {
             self.open_combined(block, stored_range).await?
         };
-        let block = file.decrypted(source, segment, &self.blocks().budgets.chunks);
-        Ok(plain::read(block.map_err(Error::Disk)?, range))
+        let decrypted = file.decrypted_block(source, segment, &self.blocks().budgets.chunks);
+        Ok(plain::read(decrypted.map_err(Error::Disk)?, range))
     }
 }

@@ -92,7 +92,7 @@ fn guarded_steps(reader: &Reader, file: &File, wanted: &Range<u64>) -> VecDeque<
 impl Step {
     /// Streams the wanted bytes of this block of `file`, which `source` supplies.
     fn read(&self, reader: &Reader, file: &File, source: Source) -> io::Result<Chunks> {
-        let block = file.decrypted(source, self.segment, &reader.blocks().budgets.chunks)?;
+        let block = file.decrypted_block(source, self.segment, &reader.blocks().budgets.chunks)?;
         Ok(plain::read(block, self.range.clone()))
     }
 }
@@ -240,6 +240,7 @@ impl Progress {
         for step in self.steps.iter().skip(1).take(READ_AHEAD) {
             let block = step.segment.block;
             let is_read_in_full = step.range == (0..step.segment.plain.size);
+            // The cache must hold the current block and all that are fetched ahead of it.
             let cache_needed = block.size * (1 + READ_AHEAD as u64);
             if is_read_in_full
                 && store.may_cache(cache_needed)

@@ -42,7 +42,7 @@ pub(super) struct BlockWriter<'a> {
 struct Encryption {
     encryptor: BlockEncryptor,
     /// Hashes the plain bytes of a block that is not compressed.
-    plain: blake3::Hasher,
+    plain_hasher: blake3::Hasher,
 }
 
 enum Encoding {
@@ -68,7 +68,7 @@ impl<'a> BlockWriter<'a> {
         if let Some(keyring) = &processing.keyring {
             encryption = Some(Box::new(Encryption {
                 encryptor: keyring.block_encryptor(random()?).map_err(Error::Key)?,
-                plain: blake3::Hasher::new(),
+                plain_hasher: blake3::Hasher::new(),
             }));
         }
         let upload = blocks.store.upload_with(blocks.staging_for(target));
@@ -165,8 +165,9 @@ impl<'a> BlockWriter<'a> {
         Ok(())
     }
 
-    /// Stores the result of [`encode`]. If the block stays plain, the bytes that have arrived
-    /// meanwhile follow at once.
+    /// Stores the frame that [`encode`] has returned, and adopts the encoding that it has chosen.
+    /// If that is `Plain`, also stores the bytes that have arrived meanwhile, because they need not
+    /// wait for a full frame.
     async fn store_encoded(
         &mut self,
         outcome: Result<io::Result<Encoded>, JoinError>,
@@ -191,8 +192,9 @@ impl<'a> BlockWriter<'a> {
     /// Encrypts `bytes` if the block is encrypted, and stores them.
     async fn append(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         if let Some(encryption) = &mut self.encryption {
+            // Of a compressed block, the seek table hashes the plain bytes instead.
             if matches!(self.encoding, Encoding::Plain) {
-                encryption.plain.update(&bytes);
+                encryption.plain_hasher.update(&bytes);
             }
             bytes = encryption.encryptor.update(&bytes).into();
         }
@@ -251,11 +253,12 @@ impl<'a> BlockWriter<'a> {
 }
 
 impl Encryption {
-    /// Describes the finished `block`. `decompressed` are its plain bytes if it is compressed.
+    /// Returns the segment that describes the finished, encrypted `block`. `decompressed` has the
+    /// hash and the size of its plain bytes if it is compressed, and is `None` otherwise.
     fn segment(&self, block: Block, decompressed: Option<Block>) -> Segment {
         let plain = decompressed.unwrap_or_else(|| Block {
-            hash: ContentHash(self.plain.finalize().into()),
-            size: self.plain.count(),
+            hash: ContentHash(self.plain_hasher.finalize().into()),
+            size: self.plain_hasher.count(),
         });
         self.encryptor.segment(block, plain, decompressed.is_some())
     }
