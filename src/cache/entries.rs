@@ -332,8 +332,10 @@ impl Entries {
             .cloned()
     }
 
-    /// Finds the inline body of `entry` on the disk, without blocking. Returns `None` unless it is
-    /// the only entry of the URL `key` there.
+    /// Finds the inline body of `entry` in the disk item of the URL `key`. Returns `None` if the
+    /// body is not inline, or if finding it would block. Also returns `None` unless `entry` is the
+    /// only entry in that item, because [`Self::read_inline`] takes the body from the end of the
+    /// item.
     pub(crate) fn locate_inline(&self, key: Id, entry: &Entry) -> Option<InlineBody> {
         let Body::Inline(bytes, id) = &entry.body else {
             return None;
@@ -344,7 +346,8 @@ impl Entries {
         let stored = if let Some(encoded) = self.disk.get_at_if_cached(key, item) {
             decode(encoded)?
         } else {
-            // Reading the disk would block, so the body has to come from memory too.
+            // The item is not in the page cache, so `read_inline` could not read it without
+            // blocking. Keep the body in memory for that, and take the entries from memory too.
             self.hot.insert(*id, Hot::Chunk(bytes.clone()));
             self.in_memory(key)?
         };

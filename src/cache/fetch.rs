@@ -70,8 +70,10 @@ struct StoragePlan {
 }
 
 impl Fetched {
-    /// Makes sure that the response is stored, although no client reads it.
+    /// Reads the body of a response that no client reads, if it would not be stored otherwise.
+    /// Gives up when the body is too large for the cache, or after [`MAX_BACKGROUND`].
     async fn complete_without_client(self, entries: &Entries) {
+        // Without a subscription, no body is arriving for the cache.
         let Self::Entry(entry, Some(mut subscription), _) = self else {
             return;
         };

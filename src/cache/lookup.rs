@@ -182,7 +182,8 @@ impl Request {
         }
     }
 
-    /// Starts a fetch, and answers with its response.
+    /// Starts a fetch, and answers with its response. If the fetch is slow, may answer with the
+    /// stale entry `stored` instead.
     async fn lead(
         self: &Rc<Self>,
         fetch: Fetch,
@@ -194,6 +195,7 @@ impl Request {
         actix_rt::spawn(Box::pin(fetch.run_while_awaited(sender)));
         let result = tokio::select! {
             biased;
+            // The sender is dropped without a result only if the fetch's task has ended early.
             result = receiver => result.unwrap_or(Err(CacheError::Truncated)),
             stale = self.give_up_when_slow(&flight, stored) => {
                 return Ok(self.reply(stale?, None, Status::IN_PLACE_OF_ERROR).await?);
@@ -207,12 +209,13 @@ impl Request {
         }
     }
 
-    /// Decides when a request stops waiting for the fetch `flight`, which then goes on in the
-    /// background. Never completes if the request has to go on waiting.
+    /// Completes when a request should stop waiting for the fetch `flight`, and moves that fetch to
+    /// the background. There are two such cases, and otherwise this never completes:
     ///
-    /// Returns the `stored` entry once the fetch is slow or the origin is at its limit, if that
-    /// entry may replace an error and is complete. Otherwise, if the sender is a node with a stale
-    /// response of its own, fails once the origin is at its limit.
+    /// - The fetch is slow or the origin is at its limit, and the `stored` entry is complete and
+    ///   may replace an error. Returns that entry.
+    /// - The origin is at its limit, and the request comes from a node that has a stale response of
+    ///   its own. Fails with [`CacheError::Overloaded`], so that the sender uses that one.
     async fn give_up_when_slow<'e>(
         &self,
         flight: &Flight,
@@ -290,6 +293,8 @@ impl Request {
     }
 
     /// Waits for another request's fetch, and answers with its response if that can be shared.
+    /// Otherwise tells the caller to try again. If the fetch is slow, may answer with the stale
+    /// entry `stored` instead.
     async fn follow(
         self: &Rc<Self>,
         flight: &Flight,

@@ -155,7 +155,8 @@ impl Origin {
         Id::of([&self.id.bytes()[..], &text])
     }
 
-    /// Returns how long a request may take until its response begins or it fails.
+    /// Returns how long a request may take until its response begins or it fails. With a limit on
+    /// requests, that includes the wait for a slot.
     pub(crate) fn longest_wait(&self) -> Duration {
         match self.limit {
             Some(_) => MAX_WAIT + self.config.timeout,

@@ -35,15 +35,15 @@ struct PreparedHit {
 
 impl Request {
     /// Returns the source for further responses from `entry`, which has just answered this request.
-    /// Returns `None` unless it is small, and the same for all visitors.
+    /// Returns `None` unless the entry is small, fresh, not purged, and the same for all visitors.
     pub(crate) fn prepare(&self, entry: &Entry) -> Option<Box<dyn BodySource>> {
         let cache = self.cache();
         let now = self.now();
         if !storing::varies_only_by_coding(&entry.head.headers) || !entry.head.is_fresh(now) {
             return None;
         }
-        // The number is read before the test, so that a purge in between makes the response
-        // outdated.
+        // Read the number of the latest purge before `is_purged`. A purge in between then has a
+        // higher number, and makes the response outdated.
         let purges = cache.purges.read().number();
         if self.is_purged(entry) {
             return None;
@@ -71,11 +71,12 @@ impl BodySource for PreparedHit {
         self.cache.entries.read_inline(&self.body)
     }
 
+    /// Counts a hit, and brings the header `Age` up to date.
     fn on_sent(&self, headers: &mut HeaderMap) {
         self.origin.count(Outcome::Hit);
         if let Some(age) = headers.get_mut(header::AGE) {
-            let since = self.clock.now().0.saturating_sub(self.fresh.start.0);
-            *age = ((self.age + since) / 1000).into();
+            let millis_since_prepared = self.clock.now().0.saturating_sub(self.fresh.start.0);
+            *age = ((self.age + millis_since_prepared) / 1000).into();
         }
     }
 }

@@ -399,7 +399,8 @@ impl Request {
         self.origin.sent_requests.fetch_add(1, Ordering::Relaxed);
         let connections = &self.worker.connections;
         let client = connections.client(&self.origin, &names, request.reuse());
-        let response = self.holding_slot(request.slot.clone(), index, client.request(outgoing));
+        let response =
+            self.wait_holding_slot(request.slot.clone(), index, client.request(outgoing));
         response.await.ok_or(CacheError::Closed)?.map_err(|error| {
             self.origin.on_error(server, &error);
             if error.is_connect() {

@@ -42,12 +42,14 @@ pub async fn ask(
         port: host_port(question.request),
         path: question.request.uri.path().to_owned(),
     };
+    // This request belongs to no connection, so no client can cancel it by leaving.
+    let never_departs = Departure::default();
     let request = Request::new(
         Data::clone(worker),
         Arc::clone(destination.origin),
         destination.message(Method::GET, url, headers, question.client),
         Sender::Client,
-        Departure::default(),
+        never_departs,
     );
     let asking = request.ask_origin(Lane::Passthrough, &Method::GET, &request.headers);
     let response = asking.await.map_err(CacheError::problem)?;

@@ -70,7 +70,8 @@ pub(crate) fn protocol_of(
 
 impl Request {
     /// Asks the origin to switch to `protocol`. If the origin agrees, relays the bytes between it
-    /// and the client, in both directions.
+    /// and the client, in both directions. Otherwise returns its response, and closes the
+    /// connection.
     pub(crate) async fn tunnel(
         &self,
         protocol: HeaderValue,
@@ -81,7 +82,9 @@ impl Request {
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol.clone());
 
-        // The server knows WebSockets, and presents their bytes as the body of the request.
+        // `body` goes to the origin with the request, and `from_client` only after the switch. For
+        // a WebSocket, the HTTP server presents the tunnel's bytes as the request's payload. For
+        // any other protocol, the payload is an ordinary body, and the tunnel's bytes follow it.
         let (body, from_client) = if protocol == WEBSOCKET {
             (None, Body::new(client, incoming, SILENCE))
         } else {
@@ -97,7 +100,8 @@ impl Request {
         };
 
         let (response, upgraded) = self.upgrade(&headers, body).await?;
-        // If the origin has not agreed, its response is passed on, and ends the connection.
+        // An origin that has not agreed has handled an ordinary request, which may have been a
+        // write.
         let Some(upgraded) = upgraded else {
             if !self.method.is_safe() {
                 self.invalidate_after_write(&response.head).await;
@@ -111,7 +115,8 @@ impl Request {
 
         let (from_origin, to_origin) = tokio::io::split(TokioIo::new(upgraded));
         actix_rt::spawn(write_chunks(from_client, to_origin));
-        let to_client = self.streamed(None, read_chunks(from_origin));
+        let unknown_length = None;
+        let to_client = self.streamed(unknown_length, read_chunks(from_origin));
 
         let mut accepted = respond(
             StatusCode::SWITCHING_PROTOCOLS,

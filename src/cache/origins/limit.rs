@@ -98,6 +98,7 @@ impl Slots {
             return permit;
         }
         let _counted = Waiter::new(&self.waiting);
+        // Only the first request of each client waits at the semaphore, so the clients take turns.
         let _first_in_line = self.lines.join(client).await;
         Arc::clone(&self.free)
             .acquire_owned()
@@ -118,7 +119,7 @@ impl<'a> Waiter<'a> {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        // Nobody waits for the count to fall, so nobody is woken.
+        // The closure returns false so that nobody is woken: nobody waits for the count to fall.
         self.0.send_if_modified(|count| {
             *count -= 1;
             false

@@ -45,7 +45,7 @@ pub enum ProbeError {
 
 impl ProbeError {
     /// Classifies the error of a request by its innermost cause.
-    fn of(error: &hyper_util::client::legacy::Error) -> Self {
+    fn classify(error: &hyper_util::client::legacy::Error) -> Self {
         let cause = innermost_cause(error);
         let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
         if cause.is::<rustls::Error>() {
@@ -75,8 +75,9 @@ fn innermost_cause<'a>(mut error: &'a (dyn Error + 'static)) -> &'a (dyn Error +
 }
 
 impl Worker {
-    /// Probes the origin's server at `index` once, under the site's first domain, or as the target
-    /// of a proxy rule. Returns the status of its response.
+    /// Probes the origin's server at `index` once, and returns the status of its response. The
+    /// probe asks for the site's first domain. With `is_for_proxy_rule`, it asks for the name in
+    /// the server's own URL, as a proxy rule does.
     pub async fn probe(
         &self,
         origin: &Arc<Origin>,
@@ -170,7 +171,7 @@ async fn send_probe(
     match timeout(SILENCE, client.request(request)).await {
         Ok(Ok(response)) => StatusCode::from_u16(response.status().as_u16())
             .map_err(|error| ProbeError::NoResponse(error.to_string())),
-        Ok(Err(error)) => Err(ProbeError::of(&error)),
+        Ok(Err(error)) => Err(ProbeError::classify(&error)),
         Err(_) => Err(ProbeError::Timeout),
     }
 }

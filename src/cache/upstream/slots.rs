@@ -37,7 +37,7 @@ impl Request {
     /// who leave early could put any number of requests on the server.
     ///
     /// Returns `None` if the node is stopping.
-    pub(super) async fn holding_slot<T: 'static>(
+    pub(super) async fn wait_holding_slot<T: 'static>(
         &self,
         slot: Option<Rc<Slot>>,
         index: usize,
@@ -48,6 +48,7 @@ impl Request {
         };
         let origin = Arc::clone(&self.origin);
         let deadline = Instant::now() + origin.config.timeout;
+        // A task of its own holds the slot and waits, because it outlives a caller that leaves.
         let (mut sender, receiver) = oneshot::channel();
         actix_rt::spawn(Box::pin(async move {
             let _slot = slot;
