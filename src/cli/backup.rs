@@ -62,6 +62,7 @@ enum BackupCommand {
     Get(get::ExtractArgs),
 }
 
+/// Runs `backup`. Without a subcommand, that makes a new generation.
 pub(crate) async fn run(screen: &Screen, arguments: BackupArgs) -> Outcome {
     match arguments.command.map(|command| *command) {
         None => Box::pin(create::run(screen, arguments.create)).await,

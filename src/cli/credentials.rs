@@ -212,9 +212,9 @@ pub(crate) fn clients_at(client: &Client, nodes: &[NodeUrl]) -> Result<Vec<Clien
     Ok(clients)
 }
 
-/// Creates a client for a command that needs the admin key of `node`, another member than that of
-/// `client`. It uses the admin key if `node` runs on this machine, or else the key that `login`
-/// saved for `node`.
+/// Creates a client for a command that needs the admin key of `node`, which is not the node of
+/// `client`. It uses the admin key if `node` runs on this machine and that key can be read.
+/// Otherwise it uses the key that `login` saved for `node`, if there is one.
 ///
 /// It takes no key from an environment variable, because the URL of `node` comes from the member
 /// list, and not from the user.
@@ -346,7 +346,7 @@ fn web_identity() -> Option<(String, String)> {
 /// Trades the identity token in `file` for a temporary key of `role`, and gives `client` that key.
 async fn assume_role(client: Client, file: &str, role: &str) -> Result<Client, CommandError> {
     const SOURCE: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
-    /// A command gets only one key, so that must outlast it.
+    /// The lifetime of the key. A command never renews it, so it must outlast the command.
     const SECONDS: u64 = 12 * 3600;
 
     let token = std::fs::read_to_string(file)

@@ -83,7 +83,10 @@ impl Operand {
     ) -> Result<(Client, BlobName), CommandError> {
         match self {
             Self::Blob(name) => {
-                let client = connection.reader(std::slice::from_ref(&name), &[]).await?;
+                let chosen_nodes = &[];
+                let client = connection
+                    .reader(std::slice::from_ref(&name), chosen_nodes)
+                    .await?;
                 Ok((client.reading(is_stale), name))
             }
             Self::Path(path) => {
@@ -105,7 +108,7 @@ impl Operand {
 /// if such a link names another node, both nodes must have the same version of the file.
 async fn resolve_in_own_network(client: &Client, name: &BlobName) -> Result<BlobRef, CommandError> {
     let blob = client.resolve(name).await?;
-    let linked_client = client.of(&blob);
+    let linked_client = client.for_blob(&blob);
     if linked_client.node == client.node {
         return Ok(blob);
     }

@@ -72,7 +72,9 @@ pub(crate) async fn cat(screen: &Screen, arguments: CatArgs) -> Outcome {
         let (client, name) = file
             .into_reader(connection, arguments.staleness.stale)
             .await?;
-        download_blob(screen, &client, &[], &name, &Destination::StandardOutput).await?;
+        let chosen_nodes = &[];
+        let output = Destination::StandardOutput;
+        download_blob(screen, &client, chosen_nodes, &name, &output).await?;
     }
     Ok(Tally::default())
 }
@@ -216,7 +218,7 @@ async fn download_blob(
 ) -> Result<(), CommandError> {
     let blob = client.resolve(name).await?;
     let nodes: Vec<Client> = if chosen_nodes.is_empty() {
-        vec![client.of(&blob)]
+        vec![client.for_blob(&blob)]
     } else {
         chosen_nodes
             .iter()

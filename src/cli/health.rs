@@ -26,7 +26,8 @@ use super::screen::{Screen, printable};
 pub(crate) async fn storage_if_quick(client: &Client) -> Option<Storage> {
     let deadline = Instant::now() + BRIEF_WAIT;
     while Instant::now() < deadline {
-        // The node waits a moment for its count before it answers.
+        // This loop needs no pause, because a node that is still counting waits a moment before it
+        // answers.
         let health: HealthResponse = client.json("/-/health").await.ok()?;
         if !health.counting {
             return health.storage;

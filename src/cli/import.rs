@@ -362,7 +362,7 @@ impl Import<'_> {
         ))))
     }
 
-    /// Reports what some of the copies in each bucket lack.
+    /// Reports the losses that the passes have collected for each bucket, and clears them.
     fn report_incomplete_copies(&self, buckets: &Buckets) {
         for (name, findings) in buckets {
             for loss in findings.losses.take() {

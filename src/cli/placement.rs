@@ -217,8 +217,9 @@ pub(crate) async fn drain(screen: &Screen, arguments: DrainArgs) -> Outcome {
     Ok(Tally::default())
 }
 
-/// Returns a client for the member that `word` names. Fails unless that very member answers at its
-/// address, and accepts a key that this machine has for it.
+/// Returns a client for the member that `word` names. That is `client` itself if it is connected to
+/// that member. Otherwise fails unless the member, and no other node, answers at its address and
+/// accepts a key that this machine has for it.
 async fn client_of_member(client: Client, word: &str) -> Result<Client, CommandError> {
     let members = NamedMembers::fetch(&client).await?;
     let id = members.find(word)?;

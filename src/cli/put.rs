@@ -301,6 +301,7 @@ fn check_paths(paths: &[PathBuf]) -> Result<(), CommandError> {
 /// Fails if a source is in a subfolder, whose name a blob cannot keep.
 fn check_no_subfolders(sources: &[Result<UploadSource, CommandError>]) -> Result<(), CommandError> {
     for source in sources.iter().flatten() {
+        // Only in a subfolder is the relative path more than the name.
         if let Some(path) = &source.relative_path
             && source.relative_path != source.name
         {

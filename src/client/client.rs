@@ -231,7 +231,7 @@ impl Client {
 
     /// Returns a client for reading `blob`: from the node in its link, or else from this client's
     /// node.
-    pub fn of(&self, blob: &BlobRef) -> Self {
+    pub fn for_blob(&self, blob: &BlobRef) -> Self {
         self.at(blob.node.as_ref().unwrap_or(&self.node))
             .sharing(blob)
     }

@@ -66,6 +66,7 @@ pub(super) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
         with_query("/-/access", &query)
     };
     let mut response: GrantsResponse = client.json(&route(arguments.created_by.clone())).await?;
+    // `--created-by` is first taken for an id. If that finds nothing, it may be the name of a key.
     if response.grants.is_empty()
         && let Some(id) = id_for_name(screen, &client, arguments.created_by.as_deref()).await?
     {
@@ -75,8 +76,10 @@ pub(super) async fn access(screen: &Screen, arguments: AccessArgs) -> Outcome {
     Ok(Tally::default())
 }
 
-/// Returns the id of the key whose name is `word`, if there is one. Call it only if a search for
-/// `word` itself has found nothing, because a thief could name a key after a revoked one.
+/// Returns the id of the key whose name is `word`, if there is one, and tells the user the result.
+///
+/// Call it only after a search for `word` as an id has found nothing. Otherwise a thief could hide
+/// the trail of a revoked key, by giving another key that id as its name.
 async fn id_for_name(
     screen: &Screen,
     client: &Client,
@@ -86,6 +89,7 @@ async fn id_for_name(
         return Ok(None);
     };
     let id = key_id(client, word).await?;
+    // `key_id` returns the word unchanged unless it is the name of a key.
     if id == word {
         screen.note("nothing was found; a key that has ended is found only by its id");
         return Ok(None);
@@ -133,7 +137,10 @@ pub(super) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
         with_query("/-/audit", &query)
     };
     let mut trail: AuditResponse = client.json(&route(arguments.key.clone())).await?;
-    if trail.entries.iter().all(|entry| entry.action == "gap")
+    // `--key` is first taken for an id. If that finds nothing, it may be the name of a key. A "gap"
+    // only says that entries may be missing, and every search returns it.
+    let is_nothing_found = trail.entries.iter().all(|entry| entry.action == "gap");
+    if is_nothing_found
         && let Some(id) = id_for_name(screen, &client, arguments.key.as_deref()).await?
     {
         trail = client.json(&route(Some(id))).await?;
@@ -153,9 +160,9 @@ pub(super) async fn audit(screen: &Screen, arguments: AuditArgs) -> Outcome {
         screen.note("there are earlier entries; narrow the search, or use --until or --limit");
     }
     if trail.unreadable > 0 {
-        let batches = counted(trail.unreadable, "part");
+        let parts = counted(trail.unreadable, "part");
         let why =
-            format!("this node lacks the key of {batches} of the trail; see `gossip-cdn doctor`");
+            format!("this node lacks the key of {parts} of the trail; see `gossip-cdn doctor`");
         return Err(CommandError::Failed(printable(&why)));
     }
     Ok(Tally::default())

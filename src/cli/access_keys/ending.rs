@@ -57,6 +57,7 @@ pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
         let id_text = printable(id);
         let grants = match grants_made_by(&client, id).await {
             Ok(grants) => grants,
+            // Only `--with-issued` depends on the list. Without it, the revocation has succeeded.
             Err(error) if arguments.with_issued => return Err(error),
             Err(_) => {
                 screen.note(&format!(
@@ -74,14 +75,14 @@ pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
             grant_table(&grants).trim_end()
         ));
 
-        let keys = grants.into_iter().filter(|grant| grant.kind == Topic::Key);
-        let keys = Vec::from_iter(keys.map(|grant| grant.name));
-        if keys.is_empty() {
+        let key_grants = grants.into_iter().filter(|grant| grant.kind == Topic::Key);
+        let issued_ids = Vec::from_iter(key_grants.map(|grant| grant.name));
+        if issued_ids.is_empty() {
             continue;
         }
-        let question = format!("Revoke the {} too?", counted(keys.len(), "key"));
+        let question = format!("Revoke the {} too?", counted(issued_ids.len(), "key"));
         if arguments.with_issued || screen.confirm(&question) {
-            tally = tally.and(revoke_all(screen, &client, &keys).await?);
+            tally = tally.and(revoke_all(screen, &client, &issued_ids).await?);
         } else {
             screen.note("those keys still work; run this again with --with-issued to revoke them");
         }

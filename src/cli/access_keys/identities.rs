@@ -91,6 +91,7 @@ pub(super) async fn policy(screen: &Screen, command: PolicyCommand) -> Outcome {
                 .map_err(|error| CommandError::of_file("read", &file, &error))?;
             let request = PolicyRequest {
                 document: document.trim_end_matches(['\r', '\n']).to_owned(),
+                // Replace an existing policy of that name.
                 keep: false,
             };
             let client = connection.admin().await?;
@@ -191,11 +192,13 @@ fn rows(section: Section, setup: Setup) -> Vec<Vec<String>> {
     rows
 }
 
-/// Prints whether a key may do something, and what decides that.
+/// Prints whether a key, a role (`role/NAME`) or a client without a key (`*`) may do something, and
+/// what decides that.
 pub(super) async fn explain(screen: &Screen, arguments: ExplainArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let mut who = arguments.who;
-    if who != "*" && !who.starts_with("role/") {
+    let names_key = who != "*" && !who.starts_with("role/");
+    if names_key {
         who = key_id(&client, &who).await?;
     }
     let query = form_urlencoded::Serializer::new(String::new())

@@ -19,6 +19,7 @@ pub(crate) async fn key_id(client: &Client, word: &str) -> Result<String, Comman
         Err(CommandError::Denied(_)) => Vec::new(),
         Err(error) => return Err(error),
     };
+    // An id may also have another form than a `KeyId`, for example that of an imported key.
     if keys.iter().any(|key| key.id == word) {
         return Ok(word.to_owned());
     }

@@ -50,6 +50,8 @@ pub(super) fn open_decrypted(
 }
 
 impl Read for Decrypting {
+    /// Returns decrypted bytes that are left over, or else decrypts more of the piece until there
+    /// are some.
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let length = self.decrypted.read(buffer)?;

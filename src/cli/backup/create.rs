@@ -87,10 +87,11 @@ struct Run<'a> {
     /// The flag `--local`.
     is_local: bool,
     /// The flag `--verify`.
-    verifies: bool,
+    should_verify: bool,
     retention: RetentionArgs,
 }
 
+/// Runs `backup`: checks the arguments and the place, locks the place, and adds a generation.
 pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
     let place = Place::new(&arguments.destination.unwrap_or_default(), arguments.region)?;
     let recipients = arguments.recipients;
@@ -102,7 +103,8 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
     if arguments.local {
         note_if_coded(screen, &client).await?;
     }
-    // This identifies the node. At another S3 server, the signature is also a passphrase.
+    // A signature of a fixed text tells who the node is. Only this node can make it, so it also
+    // serves as the passphrase of the state that the node keeps at another S3 server.
     let (attestation, signer) = sign(&client, ContentHash::of(STATE_PURPOSE)).await?;
     let run = Run {
         screen,
@@ -113,7 +115,7 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
         has_log: status.epoch.history.is_some(),
         is_behind: is_behind(&status),
         is_local: arguments.local,
-        verifies: arguments.verify,
+        should_verify: arguments.verify,
         retention: arguments.retention,
     };
     // Refuse the place of another network before anything is written to it.
@@ -121,6 +123,7 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
 
     match &place {
         Place::Folder(dir) => {
+            // Opening the folder locks it, so it needs no `RunLock`.
             let folder = BackupFolder::open(dir)?;
             run.back_up(Writer::Folder(Box::new(folder)), None).await
         }
@@ -147,8 +150,8 @@ fn check_recipients(place: &Place, recipients: &[String]) -> Result<(), CommandE
     }
 }
 
-/// Says that a backup with `--local` restores no large file alone, if the network has an erasure
-/// code.
+/// If the network has an erasure code, warns that no large file can be restored from a backup with
+/// `--local` alone.
 async fn note_if_coded(screen: &Screen, client: &Client) -> Result<(), CommandError> {
     let placement: PlacementResponse = client.json("/-/placement").await?;
     if let Some(code) = placement.code {
@@ -180,7 +183,8 @@ fn is_behind(status: &StatusResponse) -> bool {
     let Some(state) = status.unready else {
         return false;
     };
-    // A node reports only its first obstacle, and these come after all that concern its data.
+    // A node reports only the first reason why it is not ready. It checks these reasons after all
+    // that concern its data, so any of them implies that the data is current.
     let has_current_data = matches!(
         state,
         Unreadiness::WrongClock
@@ -206,8 +210,11 @@ async fn sign(client: &Client, digest: ContentHash) -> Result<(Attestation, Sign
 }
 
 impl Run<'_> {
-    /// Copies what is new, adds the generation, and prunes. The place is locked meanwhile: another
-    /// S3 server by `lock`, and a folder by its `writer`.
+    /// Copies what is new, adds the generation, and prunes. With `--verify`, also checks the stored
+    /// objects, and reports the generations that remain damaged.
+    ///
+    /// The caller has locked the place: another S3 server with `lock`, and a folder with its
+    /// `writer`.
     async fn back_up(&self, mut writer: Writer<'_>, lock: Option<&RunLock<'_>>) -> Outcome {
         let mut reusable = self.reusable_objects(lock).await?;
         let mut damaged = self.find_damaged(&reusable).await?;
@@ -216,13 +223,14 @@ impl Run<'_> {
         let written = self.copy(&mut writer, reusable).await?;
         let generation = self.publish(&written, lock).await?;
         let mut tally = self.report(&generation, &written)?;
+        // A backup with `--local` that has skipped files does not protect the whole network.
         if generation.summary.is_complete && written.manifest.skipped == 0 {
-            self.record(&written.manifest).await;
+            self.record_in_network(&written.manifest).await;
         }
 
         let pruned = prune(self.screen, self.place, &generation, lock).await;
         tally.go_on(self.screen, pruned)?;
-        if self.verifies {
+        if self.should_verify {
             // In a folder, this run has replaced the damaged pieces that it needs, under the same
             // names. That also repairs the earlier generations.
             damaged.retain(|hash| !written.objects.contains(hash));
@@ -279,7 +287,7 @@ impl Run<'_> {
         objects: &BTreeSet<ContentHash>,
     ) -> Result<BTreeSet<ContentHash>, CommandError> {
         let mut damaged = BTreeSet::new();
-        if !self.verifies {
+        if !self.should_verify {
             return Ok(damaged);
         }
         let bar = self.screen.bar("verifying", None);
@@ -326,7 +334,9 @@ impl Run<'_> {
         }
     }
 
-    /// Stores the index and the list of the new generation, and then its signed file.
+    /// Stores the index and the list of the new generation, and then its signed file. Fails before
+    /// that last step if another node has answered, an object has been removed, or the lock is
+    /// lost.
     async fn publish(
         &self,
         written: &Written,
@@ -341,7 +351,7 @@ impl Run<'_> {
         let index = self.place.put_object(written.index.clone()).await?;
         let list = write_list(self.place, &written.objects).await?;
         let generations = self.read_own_generations().await?;
-        let series = generations.summaries_of(&Series::of(&self.signer, self.is_local));
+        let series = generations.summaries_of(&Series::new(&self.signer, self.is_local));
         let last_rule = series.last().map(|last| last.retention);
         let summary = Summary {
             index,
@@ -376,8 +386,9 @@ impl Run<'_> {
     }
 
     /// Records the time of a complete backup in the network. The backup is good even if that fails.
-    async fn record(&self, manifest: &Manifest) {
-        // A backup must not make a node create a log, which could keep it apart from other nodes.
+    async fn record_in_network(&self, manifest: &Manifest) {
+        // The request is a write, which would make a node without a log create one. That could keep
+        // it apart from other nodes, so such a node is not asked.
         let why = if self.has_log {
             let path = with_query("/-/backup/last", &[("time", Some(manifest.time.clone()))]);
             match self.client.perform(Method::PUT, &path).await {

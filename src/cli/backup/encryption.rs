@@ -71,6 +71,7 @@ mod with_age {
         }
     }
 
+    /// Encrypts `plain` so that each of the `recipients` can decrypt it.
     fn encrypt_for(recipients: &[Box<dyn Recipient>], plain: &[u8]) -> Result<Bytes, CommandError> {
         let failed = |error| CommandError::Failed(format!("cannot encrypt the backup: {error}"));
         let encryptor = age::Encryptor::with_recipients(recipients.iter().map(Box::as_ref))
@@ -80,6 +81,8 @@ mod with_age {
         writer.finish().map(Bytes::from).map_err(failed)
     }
 
+    /// Decrypts an object with any of the `identities`. Returns `None` if none fits, or the object
+    /// is damaged.
     fn decrypt_with(identities: &[&dyn Identity], encrypted: &[u8]) -> Option<Vec<u8>> {
         let decryptor = age::Decryptor::new_buffered(encrypted).ok()?;
         let mut reader = decryptor.decrypt(identities.iter().copied()).ok()?;

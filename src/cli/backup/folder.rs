@@ -133,10 +133,10 @@ impl BackupFolder {
     }
 
     /// Returns the stored pieces with these hashes, each with the present size of its file.
-    pub(super) fn measure(&self, hashes: BTreeSet<ContentHash>) -> Vec<Block> {
+    pub(super) fn with_sizes(&self, hashes: BTreeSet<ContentHash>) -> Vec<Block> {
         let mut pieces = Vec::with_capacity(hashes.len());
         for hash in hashes {
-            // A piece that cannot be measured is copied again.
+            // A piece whose size cannot be read is left out, so the node sends it again.
             if let Ok(metadata) = fs::metadata(piece_path(&self.dir, hash)) {
                 let size = metadata.len();
                 pieces.push(Block { hash, size });
@@ -249,6 +249,8 @@ impl BackupFolder {
             .and_then(|()| clear_tmp(&self.dir))
             .map_err(|error| self.write_error(&error))?;
 
+        // A piece that did not match its hash is missing from the backup, like one that the node
+        // could not read.
         manifest.unreadable += self.rejected;
         let index = Index {
             manifest,
@@ -305,6 +307,7 @@ pub(super) fn lock_for_reading(dir: &Path) -> Result<Locked, CommandError> {
 pub(super) fn write_durably(dir: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let subfolder = path.parent().unwrap_or(dir);
     create_private_dir(subfolder)?;
+    // The subfolder may be new, so its own name must become durable too.
     sync_path(subfolder.parent().unwrap_or(dir))?;
     replace(path, &dir.join("tmp/draft"), bytes).map(drop)
 }

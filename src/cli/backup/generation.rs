@@ -80,7 +80,9 @@ pub(super) struct Series {
 }
 
 impl Series {
-    pub(super) fn of(signer: &Signer, is_local: bool) -> Self {
+    /// Returns the series to which a generation by `signer` belongs. `is_local` is the flag
+    /// `--local`.
+    pub(super) fn new(signer: &Signer, is_local: bool) -> Self {
         Self {
             fingerprint: signer.fingerprint(),
             scope: is_local.then_some(signer.node),
@@ -148,7 +150,7 @@ impl Generation {
 
     /// Returns the series of this generation.
     pub(super) fn series(&self) -> Series {
-        Series::of(&self.signer, self.summary.is_local)
+        Series::new(&self.signer, self.summary.is_local)
     }
 
     /// Returns all objects that the generation needs, or `None` if its list is missing or damaged.
@@ -220,7 +222,7 @@ impl Generations {
     }
 
     /// Fails if the file of a generation is invalid. The error ends with `advice`.
-    pub(super) fn check(&self, advice: &str) -> Result<(), CommandError> {
+    pub(super) fn check_all_valid(&self, advice: &str) -> Result<(), CommandError> {
         if self.invalid.is_empty() {
             return Ok(());
         }
@@ -231,7 +233,8 @@ impl Generations {
     }
 }
 
-/// Stores the list of a generation, and returns its hash.
+/// Stores the list of a generation, which consists of the hashes of its `objects`. Returns the hash
+/// of the list.
 pub(super) async fn write_list(
     place: &Place,
     objects: &BTreeSet<ContentHash>,

@@ -74,15 +74,17 @@ pub(super) async fn run(screen: &Screen, arguments: ExtractArgs) -> Outcome {
             wanted.extend(file.segments().map(|segment| segment.block.hash));
         }
     }
-    // A rename needs the draft on the same file system.
+    // Each file is assembled in a scratch folder and then renamed, which works only within one file
+    // system. So the scratch folder is inside the output folder.
     let folder = destination.folder();
     let scratch = Scratch::new_in(folder)?;
+    let Scratch(scratch_dir) = &scratch;
     fs::create_dir_all(folder)
-        .and_then(|()| create_private_dir(&scratch.0))
+        .and_then(|()| create_private_dir(scratch_dir))
         .map_err(|error| CommandError::of_file("write to", folder, &error))?;
-    let pieces = source.fetch(screen, wanted, &scratch.0).await?;
+    let pieces = source.fetch(screen, wanted, scratch_dir).await?;
 
-    let draft = scratch.0.join("draft");
+    let draft = scratch_dir.join("draft");
     let mut tally = Tally::default();
     for file in &files {
         match extract(file, &pieces, &draft, &destination) {
@@ -106,6 +108,7 @@ impl<'a> Destination<'a> {
         if !is_file {
             Self::Folder(output, folder_prefix(path))
         } else if output.is_dir() || output.to_string_lossy().ends_with('/') {
+            // The file keeps only its own name, so its parent is the prefix to remove.
             let (parent, _) = path.rsplit_once('/').unwrap_or_default();
             Self::Folder(output, format!("{parent}/"))
         } else {

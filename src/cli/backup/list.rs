@@ -27,6 +27,8 @@ pub(super) struct ListArgs {
     source: SourceArgs,
 }
 
+/// Runs `backup ls`. With a path or `--at`, lists the files of one generation. Otherwise lists the
+/// generations.
 pub(super) async fn run(screen: &Screen, arguments: ListArgs) -> Outcome {
     if arguments.path.is_none() && arguments.source.at.is_none() {
         return list_generations(screen, &arguments).await;
@@ -52,6 +54,7 @@ pub(super) async fn run(screen: &Screen, arguments: ListArgs) -> Outcome {
 }
 
 /// Lists the generations, the latest last. With `--fingerprint`, lists only those of that signer.
+/// Fails afterwards if the file of any generation is invalid.
 async fn list_generations(screen: &Screen, arguments: &ListArgs) -> Outcome {
     let generations = Backup::open(&arguments.backup, &arguments.source)
         .await?
@@ -79,6 +82,7 @@ async fn list_generations(screen: &Screen, arguments: &ListArgs) -> Outcome {
             "fingerprint": fingerprint,
             "file": summary.path(),
         });
+        // This prints only with `--json`. The table follows after the loop.
         screen.show(&json, "")?;
 
         let state = if summary.is_complete {
@@ -99,6 +103,6 @@ async fn list_generations(screen: &Screen, arguments: &ListArgs) -> Outcome {
     if !screen.is_json {
         screen.raw(&table(&rows))?;
     }
-    generations.check("no run frees space until you delete that")?;
+    generations.check_all_valid("no run frees space until you delete that")?;
     Ok(Tally::default())
 }

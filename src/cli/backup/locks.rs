@@ -64,7 +64,7 @@ impl<'a> RunLock<'a> {
             Either::Right((outcome, _)) => outcome,
         };
 
-        // A lock that cannot be removed becomes stale.
+        // Errors are ignored, because a lock that is left behind becomes stale by itself.
         if self.is_pruning.get() {
             self.repository.delete(&self.path(PRUNE)).await.ok();
         }
@@ -104,7 +104,8 @@ impl<'a> RunLock<'a> {
         let mut stale_locks = Vec::new();
         for (name, renewed) in locks {
             let is_lock = name.ends_with(RUN) || name.ends_with(PRUNE);
-            if !is_lock || name.starts_with(&self.id) {
+            let is_own = name.starts_with(&self.id);
+            if !is_lock || is_own {
                 continue;
             }
             if now.duration_since(renewed) < STALE {

@@ -36,7 +36,7 @@ impl Place {
         }
     }
 
-    /// Fails if the place has a backup in the format without generations.
+    /// Fails if the place has a backup in the older format, which had no generations.
     pub(super) async fn check_format(&self) -> Result<(), CommandError> {
         let is_old = match self {
             Self::Folder(dir) => dir.join(OLD_LOCK).exists(),
@@ -95,7 +95,7 @@ impl Place {
         }
     }
 
-    /// Makes the removals in `subfolder` durable.
+    /// Makes the removals in `subfolder` durable. At another S3 server, they are durable already.
     pub(super) fn sync(&self, subfolder: &str) -> Result<(), CommandError> {
         match self {
             Self::Folder(dir) => folder::sync_path(&dir.join(subfolder))
@@ -104,6 +104,7 @@ impl Place {
         }
     }
 
+    /// Returns the path of an object, relative to the place.
     pub(super) fn object_path(&self, hash: ContentHash) -> String {
         match self {
             Self::Folder(_) => piece_path(Path::new(""), hash).display().to_string(),

@@ -17,7 +17,8 @@ use crate::error::CommandError;
 use crate::screen::Screen;
 
 /// The end of an error about a generation that cannot be read.
-const BLOCKED: &str = "the new generation is stored, but no space is freed until you delete that";
+const NO_SPACE_FREED: &str =
+    "the new generation is stored, but no space is freed until you delete that";
 
 /// Removes the generations in the series of `new` that its retention rule does not keep. Then
 /// removes the objects that no generation refers to. `lock` is `None` for a folder, which only one
@@ -29,7 +30,7 @@ pub(super) async fn prune(
     lock: Option<&RunLock<'_>>,
 ) -> Result<(), CommandError> {
     let mut generations = Generations::read(place).await?;
-    generations.check(BLOCKED)?;
+    generations.check_all_valid(NO_SPACE_FREED)?;
     let series = generations.summaries_of(&new.series());
     let others = generations.valid.len() - series.len();
     if others > 0 {
@@ -53,8 +54,8 @@ pub(super) async fn prune(
     // run that begins after that check.
     let mut unreferenced = place.objects().await?;
     if let Some(lock) = lock {
-        // A run that has ended since the generations were read has no lock any more, but has added
-        // a generation.
+        // The locks show the runs that are under way. A run that has ended since the generations
+        // were read has no lock any more, and shows only by the generation that it has added.
         let is_only_run =
             lock.begin_pruning().await? && has_same_generations(place, &generations).await?;
         if !is_only_run {
@@ -67,7 +68,7 @@ pub(super) async fn prune(
     for generation in &generations.valid {
         let Some(objects) = generation.objects(place).await? else {
             return Err(CommandError::Failed(format!(
-                "the list of {} is missing or damaged; {BLOCKED} file",
+                "the list of {} is missing or damaged; {NO_SPACE_FREED} file",
                 generation.summary.path()
             )));
         };

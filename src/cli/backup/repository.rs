@@ -30,6 +30,8 @@ pub(super) struct Repository {
 impl Repository {
     /// Creates a repository from a URL of the form `https://HOST/BUCKET[/PREFIX]`.
     pub(super) fn new(url: &str, region: Region) -> Result<Self, CommandError> {
+        // The empty segment is between the two slashes of the scheme. The fifth is the whole
+        // prefix.
         let segments: Vec<&str> = url.trim_end_matches('/').splitn(5, '/').collect();
         let [
             scheme @ ("http:" | "https:"),
@@ -68,12 +70,13 @@ impl Repository {
         }
     }
 
-    /// Makes one attempt to download an object. Fails if the body does not have the announced
-    /// length.
+    /// Makes one attempt to download an object, and stops reading once it exceeds [`MAX_OBJECT`].
+    /// Fails if the result does not have the announced length.
     async fn get_once(&self, name: &str) -> Result<Bytes, S3Error> {
+        let (query, headers) = (&[], &[]);
         let mut response = self
             .server
-            .send(Method::Get, &self.path(name), &[], &[], Bytes::new())
+            .send(Method::Get, &self.path(name), query, headers, Bytes::new())
             .await?;
         let mut body = BytesMut::new();
         while body.len() <= MAX_OBJECT
@@ -94,7 +97,8 @@ impl Repository {
 
     /// Uploads an object, with retries.
     pub(super) async fn put(&self, name: &str, body: Bytes) -> Result<(), S3Error> {
-        // The signature does not cover the body, and a bucket with object lock demands a checksum.
+        // The checksum protects the body, which the signature does not cover. A bucket with object
+        // lock also demands one.
         let mut crc = flate2::Crc::new();
         crc.update(&body);
         let checksum = STANDARD.encode(crc.sum().to_be_bytes());
@@ -143,7 +147,8 @@ impl Repository {
             for entry in children(page.root_element(), "Contents") {
                 let name = text_of(entry, "Key").and_then(|key| key.strip_prefix(&prefix));
                 let time = text_of(entry, "LastModified").and_then(|time| time.parse().ok());
-                // An entry that is skipped could be a generation or a lock.
+                // Fail instead of skipping an invalid entry, because it could be a generation or a
+                // lock.
                 let (Some(name), Some(time)) = (name, time) else {
                     return Err(S3Error::other(format!(
                         "the listing of {} has an invalid key or date",

@@ -41,7 +41,8 @@ impl RestoreSource {
         data: &'a Path,
     ) -> LocalBoxFuture<'a, Result<Self, CommandError>> {
         Box::pin(async move {
-            let screen = Screen::new(false);
+            let is_json = false;
+            let screen = Screen::new(is_json);
             let source = Source::open(&screen, location, &arguments.source).await?;
             let download_dir = arguments
                 .download_to
@@ -50,7 +51,8 @@ impl RestoreSource {
                 mark_as_download(&download_dir)?;
             }
 
-            // Without the dump, the download of the contents would be in vain.
+            // Fetch the dump of the database first. If it is damaged, the rest need not be
+            // downloaded.
             let database = source.index.manifest.database;
             let folder = source
                 .fetch(&screen, [database].into(), &download_dir)
@@ -115,7 +117,8 @@ impl RestoreSource {
         !files.is_empty()
     }
 
-    /// Removes the download if the data folder `is_restored`, and otherwise says where it is.
+    /// Removes the downloaded copy of the backup if the data folder `is_restored`, and otherwise
+    /// says where it is. Does nothing for a backup in a folder, which was not downloaded.
     pub fn close(self, is_restored: bool) {
         if matches!(self.source.backup.place, Place::Folder(_)) {
             return;

@@ -118,7 +118,8 @@ fn last_of_periods<'a, P: Ord>(
     let mut periods = BTreeSet::new();
     let mut kept = Vec::new();
     for &run in latest_first {
-        if kept.len() < count && periods.insert(period_of(run.time)) {
+        let is_last_of_its_period = periods.insert(period_of(run.time));
+        if is_last_of_its_period && kept.len() < count {
             kept.push(run);
         }
     }

@@ -103,14 +103,14 @@ impl Backup {
 
     /// Returns the generation that `--at` means, or else the latest one.
     ///
-    /// Unless `--at` is a number, fails in two cases in which the user might get another generation
-    /// than expected: if the place has an invalid generation, or if the chosen one has only one
-    /// node's contents while others have another scope.
+    /// Unless `--at` is a number, the user might get another generation than expected. So this then
+    /// fails if the place has an invalid generation. It also fails if the chosen one was made with
+    /// `--local`, and the place has others of the whole network or of another node.
     fn choose(&self, choice: Option<Choice>) -> Result<&Generation, CommandError> {
         let advice = "give --at the number of a generation in `gossip-cdn backup ls`";
         let is_numbered = matches!(choice, Some(Choice::Number(_)));
         if !is_numbered {
-            self.generations.check(advice)?;
+            self.generations.check_all_valid(advice)?;
         }
         let all = &self.generations.valid;
         let chosen = match choice {
@@ -215,8 +215,9 @@ impl Source {
         path: &str,
     ) -> Result<Vec<CatalogEntry>, CommandError> {
         let scratch = Scratch::new_in(&process::temp_dir())?;
-        let catalog = [self.index.manifest.catalog].into();
-        let dir = self.fetch(screen, catalog, &scratch.0).await?;
+        let Scratch(download_dir) = &scratch;
+        let wanted = [self.index.manifest.catalog].into();
+        let dir = self.fetch(screen, wanted, download_dir).await?;
         let prefix = folder_prefix(path);
         let files = self.catalog(&dir, |file| {
             file.path == path || file.path.starts_with(&prefix)
@@ -265,7 +266,8 @@ pub(super) fn folder_prefix(path: &str) -> String {
     }
 }
 
-/// Reads the file of `--identity`, which a URL needs and a folder does not.
+/// Reads the file of `--identity`. A backup at a URL requires that flag. A backup in a folder
+/// refuses it, and gets an empty text.
 fn read_identities(place: &Place, file: Option<&Path>) -> Result<String, CommandError> {
     match (place, file) {
         (Place::Folder(_), None) => Ok(String::new()),

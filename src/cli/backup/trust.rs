@@ -12,8 +12,9 @@ use crate::credentials::local_node;
 use crate::error::CommandError;
 use crate::screen::Screen;
 
-/// Fails unless the generation's signer has the `expected` fingerprint. Without one, the signer
-/// must fit the configured network secret, or the user must confirm it.
+/// Fails unless the generation's signer has the `expected` fingerprint. If none is expected, a
+/// folder is trusted. At another S3 server, the signer must then fit the configured network secret,
+/// or the user must confirm it.
 pub(super) fn check(
     screen: &Screen,
     place: &Place,

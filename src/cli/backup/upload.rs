@@ -211,6 +211,8 @@ impl<'a> Uploader<'a> {
     pub(super) async fn finish(&mut self, mut manifest: Manifest) -> Result<Written, CommandError> {
         self.end_pack().await?;
         check_metadata(&manifest, &self.needed)?;
+        // A piece that did not match its hash is missing from the backup, like one that the node
+        // could not read.
         manifest.unreadable += self.rejected;
         // Drop the pieces that the new backup does not need. `remove` returns true only once for
         // each hash, so a piece that several packs have stays only in the first.

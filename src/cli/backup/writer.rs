@@ -35,7 +35,7 @@ impl Writer<'_> {
         reusable: BTreeSet<ContentHash>,
     ) -> Result<Vec<Block>, CommandError> {
         match self {
-            Self::Folder(folder) => Ok(folder.measure(reusable)),
+            Self::Folder(folder) => Ok(folder.with_sizes(reusable)),
             Self::Bucket(uploader) => uploader.resume(&reusable).await,
         }
     }
@@ -64,7 +64,8 @@ impl Writer<'_> {
     }
 }
 
-/// Fails unless the dump and the catalog are among the verified `pieces`.
+/// Fails unless the dump of the node's database and the catalog of its files are among the verified
+/// `pieces`.
 pub(super) fn check_metadata(
     manifest: &Manifest,
     pieces: &BTreeSet<ContentHash>,

@@ -26,6 +26,7 @@ pub(crate) async fn show(
     name: &str,
 ) -> Result<(), CommandError> {
     let client = connection.admin().await?;
+    // A listing of the bucket's keys comes with its settings, so ask for the shortest one.
     let KeysResponse { bucket, .. } = client.json(&format!("/-/buckets/{name}?limit=1")).await?;
     let mut fields = describe(&bucket, client.is_locked().await?);
     let mut json = json!(bucket);
@@ -75,7 +76,8 @@ fn describe(bucket: &BucketResponse, is_node_locked: bool) -> Vec<(&'static str,
     fields
 }
 
-/// Formats a setting as one line. A policy is JSON inside a string, and may have several lines.
+/// Formats a setting as one line. A string that holds JSON, as a policy does, is parsed and printed
+/// again without its line breaks.
 fn on_one_line(setting: &Value) -> String {
     match setting {
         Value::Null => "none".to_owned(),

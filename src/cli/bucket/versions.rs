@@ -151,8 +151,8 @@ pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(
     )
 }
 
-/// Asks the user if a restore would delete files, and returns whether there was a question. Fails
-/// if the user declines.
+/// Asks the user for confirmation if a restore would delete files. Returns true if the user has
+/// confirmed, and false if there was nothing to ask. Fails if the user declines.
 async fn ask_about_deletes(
     screen: &Screen,
     client: &Client,
@@ -178,7 +178,8 @@ async fn ask_about_deletes(
     ))))
 }
 
-/// Sends one request for each page of the folder's keys, and returns the sums of their results.
+/// Restores `folder` to the time `at`, with one request for each page of its keys. Returns the sums
+/// of their results.
 async fn restore_all_pages(
     client: &Client,
     folder: &KeyRef,
@@ -189,6 +190,7 @@ async fn restore_all_pages(
     let mut total = RestoreResponse {
         restored: 0,
         deleted: 0,
+        // The first page begins after the empty key.
         next: Some(String::new()),
     };
     while total.next.is_some() {

@@ -306,7 +306,7 @@ impl PlannedCopy {
             return false;
         };
         let relative_path = file.key.strip_prefix(&folder.prefix());
-        relative_path.is_some_and(|path| exclusions.leave_out(path))
+        relative_path.is_some_and(|path| exclusions.count_if_excluded(path))
     }
 
     /// Plans to copy a listed object of `bucket` to the path `to`.
@@ -482,7 +482,7 @@ impl Copier<'_> {
         let sides = Sides { client, force };
         // If an existing folder were mistaken for a new name, `--force` would replace its files.
         let must_be_certain = recursive && force && !merge;
-        let resolve =
+        let stored_destination =
             async || resolve_destination(client, bucket_path(destination)?, must_be_certain).await;
         let no_local_move = CommandError::Usage(
             "`mv` moves only stored files; to or from this machine, use `gossip-cdn cp`".into(),
@@ -491,18 +491,20 @@ impl Copier<'_> {
 
         let from = match sides.source(source, destination).await? {
             Side::Local(_) if is_move => return Err(no_local_move),
-            Side::Local(from) => return Ok(Direction::Up(from, resolve().await?)),
+            Side::Local(from) => return Ok(Direction::Up(from, stored_destination().await?)),
             Side::Stored(from) => from,
         };
         match sides.destination(destination, source).await? {
             Side::Local(_) if is_move => Err(no_local_move),
             Side::Local(to) => Ok(Direction::Down(from, to)),
-            Side::Stored(_) => Ok(Direction::Across(from, resolve().await?)),
+            Side::Stored(_) => Ok(Direction::Across(from, stored_destination().await?)),
         }
     }
 
     /// Fails if `cp -r` would put `source` inside `destination` only because that folder exists.
-    /// POSIX does so, and aws does not.
+    /// POSIX `cp` nests the folder then, and the AWS CLI does not, so the user may expect either.
+    ///
+    /// The caller has found that the destination is a folder.
     fn refuse_unclear_nesting(
         &self,
         source: &str,
@@ -510,7 +512,7 @@ impl Copier<'_> {
         direction: &Direction,
     ) -> Result<(), CommandError> {
         let is_dots = |path: &str| matches!(base_name(path), "." | "..");
-        let names_folder = match direction {
+        let is_written_as_folder = match direction {
             Direction::Down(..) => destination.ends_with(is_separator) || is_dots(destination),
             Direction::Up(..) | Direction::Across(..) => is_folder(&bucket_path(destination)?.key),
         };
@@ -518,7 +520,8 @@ impl Copier<'_> {
             recursive, merge, ..
         } = self.options;
         let may_nest = recursive && !merge && !is_dots(source);
-        if self.originals == Originals::Delete || names_folder || !may_nest {
+        let is_move = self.originals == Originals::Delete;
+        if is_move || is_written_as_folder || !may_nest {
             return Ok(());
         }
         Err(CommandError::Usage(printable(&format!(

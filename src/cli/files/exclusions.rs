@@ -13,7 +13,8 @@ pub(crate) struct Exclusions {
     count: Cell<u64>,
 }
 
-/// Parses a pattern. Refuses what other programs would read in another way.
+/// Parses a pattern of `--exclude`. Refuses the forms that have a meaning in other programs, but
+/// not here.
 pub(super) fn parse_pattern(text: &str) -> Result<String, &'static str> {
     if text.contains(['?', '[']) {
         return Err("the only wildcard is *");
@@ -34,7 +35,7 @@ impl Exclusions {
 
     /// Returns whether a pattern matches a file's path below its source, or a folder on that path.
     /// Counts the file if so.
-    pub(crate) fn leave_out(&self, relative_path: &str) -> bool {
+    pub(crate) fn count_if_excluded(&self, relative_path: &str) -> bool {
         let is_excluded = self.patterns.iter().any(|pattern| {
             matches_wildcards(pattern, relative_path)
                 || matches_wildcards(&format!("{pattern}/*"), relative_path)

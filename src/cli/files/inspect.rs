@@ -33,7 +33,7 @@ impl BlobArgs {
             .await?;
         let blob = client.resolve(&name).await?;
         let route = format!("/blobs/{}/{resource}", blob.id);
-        client.of(&blob).json(&route).await
+        client.for_blob(&blob).json(&route).await
     }
 }
 

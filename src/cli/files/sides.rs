@@ -72,11 +72,13 @@ impl Sides<'_> {
         if text.starts_with(SCHEME) || !may_be_local {
             return Ok(Side::Stored(Operand::Path(path)));
         }
+        // The listing only tests whether the bucket exists, so an empty one counts too.
         let may_be_bucket = match path.contains_files(self.client).await {
             Ok(_) => true,
             Err(CommandError::NotFound(_)) => false,
-            // The bucket may exist, because a key that may only upload cannot see it. As for a
-            // source, the style decides only without `--force`.
+            // A key that may only upload cannot list the bucket, so that may exist. Next to an
+            // `s3://` source, the word still counts as local, unless `--force` makes a wrong guess
+            // harmful.
             Err(CommandError::Denied(_)) => !is_aws_style || self.force,
             Err(error) => return Err(error),
         };

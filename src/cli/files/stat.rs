@@ -39,13 +39,15 @@ pub(crate) async fn run(screen: &Screen, arguments: StatArgs) -> Outcome {
         return Ok(Tally::default());
     }
 
+    let is_stale = false;
     let (client, name) = arguments
         .operand
-        .into_reader(arguments.connection, false)
+        .into_reader(arguments.connection, is_stale)
         .await?;
     let blob = client.resolve(&name).await?;
-    let client = client.of(&blob);
+    let client = client.for_blob(&blob);
     let file = describe(std::slice::from_ref(&client), &blob).await?;
+    // The description lacks the `HEADERS`, so request them with `HEAD`.
     let query = [("version", blob.version.map(|version| version.to_string()))];
     let route = with_query(&format!("/blobs/{}", blob.id), &query);
     let request = client.read(&route).method(Method::HEAD);
@@ -65,9 +67,9 @@ pub(crate) async fn run(screen: &Screen, arguments: StatArgs) -> Outcome {
         ("ID", blob.id.to_string()),
         ("ETag", file.etag),
     ];
-    for (label, name) in HEADERS {
-        if let Some(value) = header(&response, name) {
-            json[name.replace('-', "_")] = value.into();
+    for (label, header_name) in HEADERS {
+        if let Some(value) = header(&response, header_name) {
+            json[header_name.replace('-', "_")] = value.into();
             fields.push((label, value.to_owned()));
         }
     }

@@ -12,8 +12,8 @@ pub(crate) struct Targets(RefCell<BTreeSet<String>>);
 
 impl Targets {
     /// Reserves `target` for one file. Fails if the command has reserved it for another file
-    /// already. With `--force`, the second file would replace the first, and a move would lose the
-    /// first altogether.
+    /// already. Without this check, `--force` would let the second file replace the first, and a
+    /// move would lose the first altogether.
     pub(crate) fn claim(&self, target: &str) -> Result<(), CommandError> {
         if self.0.borrow_mut().insert(target.to_owned()) {
             return Ok(());

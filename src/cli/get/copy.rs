@@ -64,30 +64,32 @@ impl Download<'_> {
     /// path. Otherwise its name comes from the uploader, and is made safe.
     async fn copy_file(
         &self,
-        name: &BlobName,
+        source: &BlobName,
         typed_name: Option<&str>,
         destination: &Path,
     ) -> Result<(), CommandError> {
         let Self { screen, client, .. } = *self;
         if let Some(stream) = stream_at(destination) {
             if self.options.dry_run {
-                return client.resolve(name).await.map(drop);
+                // A dry run only checks that the name resolves.
+                return client.resolve(source).await.map(drop);
             }
-            return Box::pin(download_blob(screen, client, &[], name, &stream)).await;
+            let chosen_nodes = &[];
+            return Box::pin(download_blob(screen, client, chosen_nodes, source, &stream)).await;
         }
 
-        let blob = client.resolve(name).await?;
-        let nodes = [client.of(&blob)];
+        let blob = client.resolve(source).await?;
+        let nodes = [client.for_blob(&blob)];
         let wanted = describe(&nodes, &blob).await?;
-        let label = match typed_name {
-            Some(name) => name.to_owned(),
+        let file_name = match typed_name {
+            Some(typed_name) => typed_name.to_owned(),
             None => {
                 let uploaded_name = wanted.file_name.as_deref().and_then(safe_name);
                 uploaded_name.unwrap_or_else(|| blob.id.to_string())
             }
         };
         let path = if is_local_folder(destination) {
-            safe_path(destination, &label)?
+            safe_path(destination, &file_name)?
         } else {
             // A symbolic link that the user has named is followed.
             destination
@@ -100,7 +102,7 @@ impl Download<'_> {
         let mut total = Amount::default();
         total.add(wanted.extent.size);
         let to = path.display().to_string();
-        report_copy(screen, self.options, &label, &to, wanted.extent.size)?;
+        report_copy(screen, self.options, &file_name, &to, wanted.extent.size)?;
         let summary = self.options.summary(total);
         screen.note(&printable(&format!("{summary} to {to} on this machine")));
         Ok(())
@@ -124,7 +126,7 @@ impl Download<'_> {
                 }
                 let from = format!("{}/{}", folder.bucket, object.key);
                 let relative_path = object.key.strip_prefix(&prefix).unwrap_or_default();
-                if self.exclusions.leave_out(relative_path) {
+                if self.exclusions.count_if_excluded(relative_path) {
                     continue;
                 }
                 match self.copy_below(&object.id, &output, relative_path).await {
@@ -137,6 +139,7 @@ impl Download<'_> {
                 }
             }
         }
+        // A folder exists only through its files, but a whole bucket may be empty.
         if is_empty && !folder.key.is_empty() {
             return Err(folder.explain_absence(client).await);
         }
@@ -189,7 +192,8 @@ impl Download<'_> {
         path: &Path,
     ) -> Result<(), CommandError> {
         self.targets.claim(&path.display().to_string())?;
-        if holds(path, wanted)? {
+        let is_there_already = holds(path, wanted)?;
+        if is_there_already {
             return Ok(());
         }
         if path.exists() && !self.options.force {

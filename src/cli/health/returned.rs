@@ -19,7 +19,8 @@ pub struct ReturnedArgs {
     connection: Connection,
 }
 
-/// Prints the returned files that the node knows of. With `--keep`, then empties its list.
+/// Prints the returned files that the node knows of. With `--keep`, the user accepts these files,
+/// so the node then stops reporting them.
 pub(crate) async fn run(screen: &Screen, arguments: ReturnedArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let mut page: Vec<ReturnedObject> = client.json("/-/returned").await?;

@@ -26,7 +26,7 @@ impl CopiedPolicy {
     /// Returns the copy of the policy `text` of `source`. Unless `allows_public_writes` is set, the
     /// copy drops the right of everybody to upload and delete. The error says why a node cannot
     /// enforce the policy.
-    pub(super) fn of(
+    pub(super) fn new(
         source: &SourceBucket<'_>,
         text: &str,
         allows_public_writes: bool,
@@ -38,6 +38,7 @@ impl CopiedPolicy {
         if source.is_minio {
             copied.keep_minios_meaning()?;
         }
+        // No statement is left if all were for named users, which MinIO ignores.
         if copied.document.is_empty() {
             return Ok(copied);
         }
@@ -45,8 +46,9 @@ impl CopiedPolicy {
 
         let mut public_actions = actions_for_everybody(text);
         if policy.has_public_writes() && !allows_public_writes {
-            let reads = policy.without_public_writes();
-            copied.document = reads.as_ref().map_or("", Policy::text).to_owned();
+            // This is `None` if the policy has nothing but public writes.
+            let remainder = policy.without_public_writes();
+            copied.document = remainder.as_ref().map_or("", Policy::text).to_owned();
             let kept = actions_for_everybody(&copied.document);
             let dropped = Vec::from_iter(public_actions.difference(&kept).cloned());
             public_actions.retain(|name| kept.contains(name));
@@ -94,7 +96,7 @@ impl CopiedPolicy {
         for statement in &mut statements {
             add_what_minio_implies(statement);
             if has_deny {
-                limit_to_strangers(statement)?;
+                limit_to_anonymous(statement)?;
             }
         }
         if !has_deny {
@@ -114,7 +116,7 @@ fn is_for_everybody(statement: &Value) -> bool {
 }
 
 /// Adds to a statement the condition that the request has no key.
-fn limit_to_strangers(statement: &mut Value) -> Result<(), String> {
+fn limit_to_anonymous(statement: &mut Value) -> Result<(), String> {
     let mut conditions = statement["Condition"]
         .as_object()
         .cloned()
@@ -123,10 +125,13 @@ fn limit_to_strangers(statement: &mut Value) -> Result<(), String> {
         .as_object()
         .cloned()
         .unwrap_or_default();
+    // The new condition would overwrite the statement's own. The error names a Deny because only a
+    // policy with one is limited.
     if nulls.contains_key("aws:username") {
         return Err("it has a Deny, and tests whether there is an aws:username".to_owned());
     }
-    // Only a request without a key has no user name.
+    // The operator `Null` tests that a value is absent, and only a request without a key has no
+    // user name.
     nulls.insert("aws:username".to_owned(), json!("true"));
     conditions.insert("Null".to_owned(), nulls.into());
     statement["Condition"] = conditions.into();
@@ -141,6 +146,7 @@ fn actions_for_everybody(policy: &str) -> BTreeSet<String> {
     for statement in each(&policy["Statement"]) {
         if statement["Effect"] == "Allow" && is_for_everybody(statement) {
             for action in each(&statement["Action"]) {
+                // A statement with `NotAction` has no `Action`, for which `each` yields one null.
                 actions.insert(action.as_str().unwrap_or("s3:*").to_owned());
             }
         }

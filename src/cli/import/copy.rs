@@ -61,7 +61,7 @@ impl Copier<'_> {
             return Ok(Vec::new());
         };
         if self.target.is_dry_run {
-            return self.copy_headers(version, insertion).await;
+            return self.check_in_dry_run(version, insertion).await;
         }
         match self.part_count(version, etag).await? {
             Some(count) => self.copy_multipart(version, insertion, count).await,
@@ -69,19 +69,23 @@ impl Copier<'_> {
         }
     }
 
-    /// Lets the node check the upload of `version` without its bytes, and returns descriptions of
-    /// what the copy would lack.
-    async fn copy_headers(
+    /// Takes the place of the copy in a dry run. Sends the headers of the upload of `version`,
+    /// without its bytes, and returns descriptions of what the copy would lack.
+    ///
+    /// The target of a dry run marks the `PUT` as one, so the node checks it and stores nothing.
+    async fn check_in_dry_run(
         &self,
         version: &ComparedVersion,
         insertion: Option<Insertion>,
     ) -> Result<Vec<&'static str>, S3Error> {
-        let head = self.source.head(version, None).await?;
+        let part = None;
+        let head = self.source.head(version, part).await?;
         let headers = self.upload_headers(version, &head).await?;
         let upload = || {
+            let query = &[];
             let request = self
                 .target
-                .add_request(Method::PUT, version, insertion, &[]);
+                .add_request(Method::PUT, version, insertion, query);
             with_headers(request, &headers)
         };
         self.target.call(upload, "").await?;

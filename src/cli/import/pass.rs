@@ -514,7 +514,8 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Returns whether the target has the version that `step` copies.
+    /// Returns whether the target has the version that `step` copies. Returns false for a step that
+    /// copies no version.
     async fn has_arrived(&self, step: Step<'_>) -> Result<bool, S3Error> {
         match step {
             Step::Add(original) | Step::Reorder { original, .. } => {

@@ -20,6 +20,7 @@ const IMPLIED: [(&str, &str); 5] = [
 pub(super) fn adapt(policy: &Value) -> Result<Policy, String> {
     let mut policy = policy.clone();
     let document = policy.as_object_mut().ok_or("is missing")?;
+    // MinIO accepts an empty version, which means the same as none.
     if document.get("Version").is_some_and(|version| version == "") {
         document.remove("Version");
     }
@@ -49,6 +50,7 @@ pub(super) fn for_user(policy: &Policy, name: &str) -> Result<Policy, String> {
         match character {
             // A policy writes these characters as `${*}`, `${?}` and `${$}`.
             '*' | '?' | '$' => literal.push_str(&format!("${{{character}}}")),
+            // These would break the JSON, or add a level to a path.
             '"' | '\\' | '/' => return Err(format!("cannot have the name {name:?}")),
             _ => literal.push(character),
         }

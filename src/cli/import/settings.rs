@@ -125,6 +125,9 @@ impl Merge<'_> {
 
     /// Returns what the target gets of the source's `policy`, and adds the rest to `losses`. An
     /// empty result makes the merge remove the copy of an earlier policy.
+    ///
+    /// `lacks_access_block` says that the target has refused the source's public access block. It
+    /// then gets no policy, because that could publish more than at the source.
     fn policy_to_copy(
         &self,
         policy: &str,
@@ -134,7 +137,7 @@ impl Merge<'_> {
         let result = if lacks_access_block {
             Err("its public access block is not kept".to_owned())
         } else {
-            CopiedPolicy::of(self.source, policy, self.import.allows_public_writes)
+            CopiedPolicy::new(self.source, policy, self.import.allows_public_writes)
         };
         match result {
             Ok(copied) => {
@@ -457,8 +460,9 @@ fn without_extensions(mut document: String, losses: &mut Vec<String>) -> String 
     document
 }
 
-/// Describes `element` if it is an exclusion from versioning, or a rule or a kind of event that a
-/// node does not support.
+/// Returns a description of the loss if `element` is something that a node does not support: an
+/// exclusion from versioning, a kind of event, or a rule for events. Returns `None` for any other
+/// element.
 fn describe_extension(element: Node<'_, '_>) -> Option<String> {
     let name = element.tag_name().name();
     if EXCLUSIONS.contains(&name) {
@@ -471,9 +475,9 @@ fn describe_extension(element: Node<'_, '_>) -> Option<String> {
     // The element is a rule for events if it names a target.
     let mut targets = EVENT_TARGETS.into_iter();
     let arn = targets.find_map(|target| text_of(element, target))?;
-    let has_events = children(element, "Event").any(is_supported_event);
-    let is_kept = name == "QueueConfiguration" && is_webhook_name(&webhook_of(arn)) && has_events;
-    if is_kept {
+    let has_supported_event = children(element, "Event").any(is_supported_event);
+    let is_for_webhook = name == "QueueConfiguration" && is_webhook_name(&webhook_of(arn));
+    if is_for_webhook && has_supported_event {
         return None;
     }
     Some(format!(

@@ -36,6 +36,7 @@ impl<'a> TargetBucket<'a> {
             client,
             name,
             is_dry_run: false,
+            // This is JSON, and says that no settings are assumed.
             assumed_settings: RefCell::new("null".to_owned()),
         }
     }
@@ -48,7 +49,9 @@ impl<'a> TargetBucket<'a> {
         }
     }
 
-    /// Builds an S3 request for `key`, or for the bucket itself if `key` is empty.
+    /// Builds an S3 request for `key`, or for the bucket itself if `key` is empty. In a dry run, a
+    /// write gets a header that makes the node only check it, as if the bucket had the assumed
+    /// settings.
     pub(super) fn request(&self, method: Method, key: &str, query: Pairs<'_>) -> ClientRequest {
         let path = format!("/{}/{}", self.name, escaped_path(key));
         let is_checked_only = self.is_dry_run && !method.is_safe();
@@ -200,10 +203,11 @@ impl<'a> TargetBucket<'a> {
     pub(super) async fn has_version(&self, version: &ComparedVersion) -> Result<bool, S3Error> {
         let id = version.identity.id.to_string();
         let request = || self.request(Method::HEAD, &version.key, &[("versionId", &id)]);
-        let head = async || self.success(0, request().send()).await;
+        let body_size = 0;
+        let head = async || self.success(body_size, request().send()).await;
         match with_retries(head).await {
             Ok(_) => Ok(true),
-            // That is the answer for a delete marker.
+            // S3 answers a `HEAD` of a delete marker with 405.
             Err(error) if error.has_any_status(&[405]) => Ok(true),
             Err(error) if error.has_any_status(&[404]) => Ok(false),
             Err(error) => Err(error),

@@ -95,7 +95,8 @@ impl Account {
     }
 }
 
-/// Returns a name that tells people whose key an account is, shortened to what a key can have.
+/// Returns the name for the key of the account `id`, which tells people whose key it is. The name
+/// has no control characters, and at most [`MAX_NAME`] bytes.
 fn key_name(id: &str, entry: &Value) -> String {
     let own_name = entry["name"].as_str().filter(|name| !name.is_empty());
     let mut name = match (entry["parent"].as_str(), own_name) {
@@ -217,7 +218,7 @@ impl Export {
         }
 
         let policy = &service["sessionPolicy"];
-        // The account has no policy of its own, and inherits that of its user.
+        // An account without a policy of its own has all the rights of its user.
         if policy.is_null() && service["claims"]["sa-policy"] == "inherited-policy" {
             return Ok(rights);
         }
@@ -248,6 +249,7 @@ impl Rights {
         if let Some((name, _)) = &self.limit {
             permissions.push(format!("limit:{name}"));
         }
+        // Parse them only to find out whether a node would accept them.
         KeyScope::parse(&permissions).map_err(|error| error.to_string())?;
         Ok(permissions)
     }
@@ -264,11 +266,12 @@ impl Rights {
             name: Some(id.to_owned()),
             ..Requester::default()
         };
-        // A place is the fixed beginning of a resource, and whether anything can follow it.
-        let is_in_bucket = |(beginning, is_open): &(String, bool)| match beginning.split_once('/') {
-            Some((name, _)) => name == bucket,
-            None => beginning == bucket || (*is_open && bucket.starts_with(beginning)),
-        };
+        // A policy describes each resource by its text before the first wildcard.
+        let is_in_bucket =
+            |(beginning, has_wildcard): &(String, bool)| match beginning.split_once('/') {
+                Some((name, _)) => name == bucket,
+                None => beginning == bucket || (*has_wildcard && bucket.starts_with(beginning)),
+            };
         let mentions_bucket = |policy: &Policy| policy.places(&key).iter().any(is_in_bucket);
 
         if let Some((_, limit)) = &self.limit

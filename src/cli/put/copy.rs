@@ -82,7 +82,7 @@ impl LocalCopy<'_> {
         for source in find_sources(path, None, &accepts) {
             let mut source = source?;
             let relative_path = source.relative_path.take().unwrap_or_default();
-            if folder.is_some() && self.exclusions.leave_out(&relative_path) {
+            if folder.is_some() && self.exclusions.count_if_excluded(&relative_path) {
                 continue;
             }
             let to = target_file(folder.as_ref().unwrap_or(destination), &relative_path)?;
