@@ -199,7 +199,8 @@ pub(crate) fn labelled(fields: Vec<(&str, String)>) -> String {
     table(&rows)
 }
 
-/// Shortens a time in RFC 3339 to whole seconds. Returns a dash if there is no time.
+/// Removes the fraction of a second from a UTC time in RFC 3339. Returns a dash if there is no
+/// time.
 pub(crate) fn to_the_second(time: Option<&str>) -> String {
     match time.and_then(|time| time.split_once('.')) {
         Some((seconds, _)) => format!("{seconds}Z"),

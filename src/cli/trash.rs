@@ -65,7 +65,8 @@ pub(crate) async fn run(screen: &Screen, command: TrashCommand) -> Outcome {
     }
 }
 
-/// Runs `trash empty`.
+/// Runs `trash empty`, which erases the selected files for good after a confirmation. Fails
+/// afterwards if the user has named a path in which the trash listed no file.
 async fn empty(screen: &Screen, arguments: TrashEmptyArgs) -> Outcome {
     let path = arguments.selection.required()?;
     let trash = describe(&path);

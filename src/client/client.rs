@@ -451,6 +451,7 @@ impl Client {
     /// does not agree.
     async fn confirm(&self, response: ClientResponse) -> Result<String, Error> {
         let body = collect(response).await.unwrap_or_default();
+        // The conflict stands if it has no list of consequences, or if there is nobody to ask.
         let (Some(reviewer), Ok(list)) = (&self.reviewer, self.parse::<Unconfirmed>(&body)) else {
             return Err(Error::Conflict(explain(StatusCode::CONFLICT, &body)));
         };

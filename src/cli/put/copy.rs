@@ -36,8 +36,10 @@ impl LocalCopy<'_> {
     /// an existing folder. An error for one file does not stop the others.
     pub(crate) async fn run(&self, path: &Path, destination: &KeyRef) -> Outcome {
         let Self { screen, client, .. } = *self;
-        // A key that may only upload cannot list the bucket, so an error is ignored here.
-        if let Ok(Some(page)) = destination.pages(false).next(client).await {
+        // A listing tells whether the bucket is a site. An access key that may only upload cannot
+        // list, so an error is ignored here.
+        let recursive = false;
+        if let Ok(Some(page)) = destination.pages(recursive).next(client).await {
             check_not_site(&page.read.bucket)?;
         }
         let filter = EntryFilter::new(screen, self.options.hidden);
@@ -65,7 +67,7 @@ impl LocalCopy<'_> {
         Ok(tally)
     }
 
-    /// Lists the files at `path`, each with its place in the bucket.
+    /// Lists the files at `path` that are not excluded, each with its destination in the bucket.
     fn plan(
         &self,
         path: &Path,
@@ -79,7 +81,8 @@ impl LocalCopy<'_> {
         };
         let accepts = |entry: &DirEntry| filter.accepts(entry);
         let mut plan = Vec::new();
-        for source in find_sources(path, None, &accepts) {
+        let other_name = None;
+        for source in find_sources(path, other_name, &accepts) {
             let mut source = source?;
             let relative_path = source.relative_path.take().unwrap_or_default();
             if folder.is_some() && self.exclusions.count_if_excluded(&relative_path) {
@@ -94,7 +97,9 @@ impl LocalCopy<'_> {
         Ok(plan)
     }
 
-    /// Returns the folder that receives the files of the local folder `path`, and prints it.
+    /// Returns the folder that receives the files of the local folder `path`, and prints it. As
+    /// with POSIX `cp`, an existing destination folder gets a subfolder with the local folder's
+    /// name. Fails without `-r`.
     fn target_folder(&self, path: &Path, destination: &KeyRef) -> Result<KeyRef, CommandError> {
         if !self.options.recursive {
             let why = format!("{} is a folder; add -r", path.display());
@@ -118,7 +123,8 @@ impl LocalCopy<'_> {
         Ok(folder)
     }
 
-    /// Uploads one file unless the bucket has it already, and returns its size.
+    /// Uploads one file, and returns its size. Without `--force`, an existing file with the same
+    /// content is skipped, and one with other content is an error. A dry run uploads nothing.
     async fn copy_file(&self, source: &UploadSource, to: &KeyRef) -> Result<u64, CommandError> {
         let Self {
             screen,
@@ -130,6 +136,8 @@ impl LocalCopy<'_> {
         targets.claim(&to.to_string())?;
         let existing = match to.file(client).await {
             Ok(page) => page.objects.into_iter().next(),
+            // No file has this name, or only a folder has it (`Usage`), or the access key may
+            // upload but not list (`Denied`).
             Err(CommandError::NotFound(_) | CommandError::Usage(_) | CommandError::Denied(_)) => {
                 None
             }

@@ -273,7 +273,8 @@ impl FolderUpload<'_> {
         Ok(stored)
     }
 
-    /// Compares the sources with the files that the bucket has.
+    /// Compares the sources with the `stored` files of the bucket. Returns the sources to upload,
+    /// and the paths of the stored files that they replace with other content.
     async fn compare(&self, stored: &StoredFiles) -> Changes<'_> {
         let mut comparisons = stream::iter(&self.sources)
             .map(|source| async move { (source, is_unchanged(self.client, source, stored).await) })
@@ -283,7 +284,8 @@ impl FolderUpload<'_> {
             if !is_unchanged && stored.contains_key(path_in_folder(source)) {
                 changes.replaced.insert(path_in_folder(source));
             }
-            // Only an upload reports the number of copies.
+            // With `--copies` an unchanged file is sent too, because only the response to an upload
+            // reports the number of copies.
             if !is_unchanged || self.options.copies.is_some() {
                 changes.uploads.push(source);
             }
@@ -291,8 +293,9 @@ impl FolderUpload<'_> {
         changes
     }
 
-    /// Names the files that get other content. On a terminal, asks whether to replace them, and
-    /// fails if the user declines.
+    /// Prints up to [`MAX_NAMED`] of the files that get other content. Asks whether to replace them
+    /// if there is a terminal and the user has not agreed in advance, and fails if the user
+    /// declines.
     fn confirm_replacing(&self, paths: &BTreeSet<&str>) -> Result<(), CommandError> {
         if paths.is_empty() {
             return Ok(());

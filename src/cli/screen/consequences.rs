@@ -20,15 +20,18 @@ struct User {
 /// Returns the reviewer that prints the consequences of changes. With `confirms_all` it accepts
 /// them; otherwise it asks the user.
 pub(crate) fn reviewer(confirms_all: bool) -> Rc<dyn Reviewer> {
+    // The reviewer prints only notes, which are never JSON.
+    let is_json = false;
     Rc::new(User {
-        screen: Screen::new(false),
+        screen: Screen::new(is_json),
         confirms_all,
         seen: RefCell::default(),
     })
 }
 
 impl User {
-    /// Prints those `consequences` that are new, and returns whether there are any.
+    /// Prints those `consequences` that the user has not seen yet, and returns whether there are
+    /// any. Each text begins with a verb, and is printed after the word "this".
     fn print_new(&self, consequences: &[String]) -> bool {
         let mut seen = self.seen.borrow_mut();
         let mut has_new = false;
@@ -49,7 +52,8 @@ impl Reviewer for User {
 
     fn confirm(&self, consequences: &[String]) -> bool {
         let has_new = self.print_new(consequences);
-        // The user is not asked about consequences that were printed before, and not refused.
+        // If nothing is new, the user has seen all of it before and has not refused it, for example
+        // in the dry run before this change. So there is no second question.
         if self.confirms_all || !has_new {
             return true;
         }

@@ -39,7 +39,8 @@ pub(crate) async fn report_all(screen: &Screen, client: &Client) {
     print(screen, "the sites", &result, Detail::Problems);
 }
 
-/// Prints the results for `subject` as a table, or why there are none.
+/// Prints the results for `subject` as a table, or why there are none. Unless `detail` asks for
+/// everything, only the problems are printed.
 fn print(
     screen: &Screen,
     subject: &str,
@@ -48,6 +49,7 @@ fn print(
 ) {
     let response = match result {
         Ok(response) => response,
+        // The checks need the admin right. A user without it gets no note about them.
         Err(CommandError::Denied(_)) => return,
         Err(error) => {
             screen.note(&format!("the names of {subject} were not checked: {error}"));

@@ -118,7 +118,7 @@ async fn set(screen: &Screen, arguments: SetArgs) -> Outcome {
         networks: arguments.network.into_iter().collect(),
         remove: arguments.remove,
     };
-    store(screen, arguments.connection, &arguments.domain, &change).await
+    send_change(screen, arguments.connection, &arguments.domain, &change).await
 }
 
 /// Replaces the records of a domain with those of a zone file.
@@ -132,7 +132,8 @@ async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
         zone_file: Some(String::from_utf8_lossy(&bytes).into_owned()),
         ..DomainChange::default()
     };
-    match store(screen, arguments.connection, &arguments.domain, &change).await {
+    match send_change(screen, arguments.connection, &arguments.domain, &change).await {
+        // The node's error may name a line, but cannot know the name of the file.
         Err(CommandError::Failed(why)) => {
             Err(CommandError::Failed(format!("{}: {why}", file.display())))
         }
@@ -142,7 +143,7 @@ async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
 
 /// Sends a change of a domain. Prints the records that it has removed, and warnings about records
 /// that are stored but not served.
-async fn store(
+async fn send_change(
     screen: &Screen,
     connection: Connection,
     domain: &str,
@@ -166,7 +167,7 @@ async fn store(
     Ok(Tally::default())
 }
 
-/// Prints a domain as a zone file.
+/// Prints a domain as a zone file, without any control characters except the line breaks.
 async fn show(screen: &Screen, DomainArgs { domain, connection }: DomainArgs) -> Outcome {
     let client = connection.admin().await?;
     let send = || client.read(&path_of(&domain)).send();

@@ -36,6 +36,7 @@ struct TrashTotals {
 }
 
 impl TrashTotals {
+    /// Counts one listed version.
     fn add(&mut self, file: &TrashedFile) {
         self.amount.add(file.size);
         if !file.complete {

@@ -35,6 +35,7 @@ pub(super) async fn left_behind(
             )
         };
         for file in &page.blobs {
+            // Write the path as the restore reports it, so that the two can be compared.
             let path = match (&file.bucket, &file.key) {
                 (Some(bucket), Some(key)) => format!("{bucket}/{key}"),
                 _ => format!("{}/{}", TrashPath::Blobs, file.id),

@@ -68,9 +68,17 @@ struct RestoreReport {
     restored: Amount,
     unchanged: u64,
     left_out: u64,
-    /// Each distinct warning, with its first file and the number of further ones.
-    warnings: BTreeMap<String, (String, u64)>,
+    /// Each distinct warning, with the files that have got it.
+    warnings: BTreeMap<String, WarnedFiles>,
     tally: Tally,
+}
+
+/// The files that have got the same warning.
+struct WarnedFiles {
+    /// The name of the first one.
+    first: String,
+    /// How many others there are.
+    further: u64,
 }
 
 /// Runs `trash restore`.
@@ -98,16 +106,17 @@ pub(super) async fn run(screen: &Screen, arguments: TrashRestoreArgs) -> Outcome
     }
 
     let mut report = RestoreReport::default();
-    let mut lost_paths = BTreeSet::new();
+    // With `--lost`, the lost files that the restore does not report are looked up afterwards.
+    let mut reported_paths = BTreeSet::new();
     let result = restore_in_steps(screen, &client, request.clone(), |file| {
         if request.lost {
-            lost_paths.insert(file.path.clone());
+            reported_paths.insert(file.path.clone());
         }
         report.add(screen, file)
     })
     .await;
     if result.is_ok() && request.lost {
-        for error in lost::left_behind(&client, &path, &lost_paths).await? {
+        for error in lost::left_behind(&client, &path, &reported_paths).await? {
             report.leave_out(screen, error)?;
         }
     }
@@ -118,8 +127,10 @@ pub(super) async fn run(screen: &Screen, arguments: TrashRestoreArgs) -> Outcome
         return Err(nothing_matched(&path, &request));
     }
     report.summarize(screen, request.dry_run);
-    if let Some(time) = result? {
-        report.tally.go_on(screen, Err(may_lack_files(&time)))?;
+    if let Some(erased_until) = result? {
+        report
+            .tally
+            .go_on(screen, Err(may_lack_files(&erased_until)))?;
     }
     Ok(report.tally)
 }
@@ -157,17 +168,18 @@ async fn restore_in_steps(
     mut request: TrashRestoreRequest,
     mut visit: impl FnMut(&RestoredFile) -> Result<(), CommandError>,
 ) -> Result<Option<String>, CommandError> {
-    let mut pushed_out = None;
+    let mut erased_until = None;
     loop {
         let step = send_step(client, &request).await?;
         for file in &step.files {
             visit(file)?;
         }
         note_missing(screen, &step.missing);
-        pushed_out = pushed_out.max(step.pushed_out);
+        // Keep the latest time. `None` is less than any time.
+        erased_until = erased_until.max(step.pushed_out);
         request.after = step.next;
         if request.after.is_none() {
-            return Ok(pushed_out);
+            return Ok(erased_until);
         }
     }
 }
@@ -183,6 +195,7 @@ async fn send_step(
             .write(Method::POST, "/-/trash/restore")
             .send_json(request)
     };
+    // The first attempt is made without `persist`, so that the status of a full node can be seen.
     let response = client.answer(send()).await?;
     let response = match response.status() {
         StatusCode::OK => response,
@@ -204,12 +217,17 @@ impl RestoreReport {
     fn add(&mut self, screen: &Screen, file: &RestoredFile) -> Result<(), CommandError> {
         let name = name_of(file);
         let is_restored = file.outcome == RestoreOutcome::Restored;
-        announce(screen, &json!(file), if is_restored { &name } else { "" })?;
+        // JSON output has every file, and text output only the restored ones.
+        let text = if is_restored { name.as_str() } else { "" };
+        announce(screen, &json!(file), text)?;
         for warning in &file.warnings {
             self.warnings
                 .entry(printable(warning))
-                .and_modify(|(_, further)| *further += 1)
-                .or_insert_with(|| (name.clone(), 0));
+                .and_modify(|files| files.further += 1)
+                .or_insert_with(|| WarnedFiles {
+                    first: name.clone(),
+                    further: 0,
+                });
         }
 
         let error = match file.outcome {
@@ -246,7 +264,7 @@ impl RestoreReport {
 
     /// Prints the warnings, and how many files are back.
     fn summarize(&self, screen: &Screen, is_dry_run: bool) {
-        for (warning, (first, further)) in &self.warnings {
+        for (warning, WarnedFiles { first, further }) in &self.warnings {
             if *further == 0 {
                 screen.note(&format!("{first}: {warning}"));
             } else {

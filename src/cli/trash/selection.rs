@@ -45,6 +45,7 @@ impl TrashSelection {
     }
 }
 
+/// Parses `BUCKET[/PATH]`, or the id of a blob that is outside all buckets.
 fn parse_path(text: &str) -> Result<TrashPath, String> {
     match text.parse()? {
         Operand::Path(path) => Ok(TrashPath::Objects {

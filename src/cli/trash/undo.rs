@@ -51,7 +51,8 @@ impl Undo {
     }
 }
 
-/// Returns a note if everybody can use the trash, or if the client's key cannot.
+/// Returns a note if everybody can use the trash, or if the client's key cannot. Returns `None`
+/// otherwise, and also if the node does not say which rights the key has.
 async fn describe_access(client: &Client) -> Option<&'static str> {
     let caller: CallerResponse = client.json("/-/whoami").await.ok()?;
     match caller.kind {

@@ -92,8 +92,8 @@ impl PartialFile {
     }
 }
 
-/// Renames the file `new` to `target`. If that replaces a file, its permissions stay, so that a
-/// private file does not become readable for others.
+/// Renames the file `new` to `target`. If that replaces a file, the new one gets the permissions of
+/// the old one, so that a private file does not become readable for others.
 pub fn replace(new: &Path, target: &Path) -> io::Result<()> {
     if let Ok(old) = target.symlink_metadata()
         && old.is_file()
