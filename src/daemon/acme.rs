@@ -372,9 +372,12 @@ impl Renewer {
         }
     }
 
-    /// Returns whether the order for this name must wait to save the authority's rate limit for the
-    /// main names of sites. This applies only to the host name of a single preview of a site, and
-    /// only after many recent certificates.
+    /// Returns whether the order for this name must wait, and if so records the reason as the
+    /// name's last error.
+    ///
+    /// Only the host name of a single preview ever waits, and only after [`MAX_FOR_PREVIEWS`]
+    /// recent certificates. That saves the rest of the authority's rate limit for the main names of
+    /// sites.
     async fn is_preview_over_limit(&self) -> bool {
         let site_name = self.service.sites.find(|| Some(self.name.clone()));
         let is_preview = site_name.is_some_and(|name| name.preview.is_some());
@@ -384,6 +387,7 @@ impl Renewer {
 
         let folder = self.certificates.folder.clone();
         let counting = spawn_blocking(move || count_recently_issued(&folder) >= MAX_FOR_PREVIEWS);
+        // If the count has failed, waiting is the safe choice.
         let is_over_limit = counting.await.unwrap_or(true);
         if is_over_limit {
             let why = format!(
@@ -582,7 +586,8 @@ async fn challenge_error(order: &mut Order) -> Result<Option<String>, AcmeError>
     Ok(problem.map(ToString::to_string))
 }
 
-/// Writes one of the files of `certificates` on the blocking pool.
+/// Writes `secret` to `file` on the blocking pool, encrypted with the folder keys of
+/// `certificates`.
 async fn save_secret(
     certificates: &Certificates,
     file: PathBuf,

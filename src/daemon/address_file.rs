@@ -40,9 +40,11 @@ pub(crate) fn attach(book: &AddressBook, dir: &Path, jobs: &Jobs) {
             let written = spawn_blocking(move || write(&dir, &addresses)).await;
             if let Err(error) = written.map_err(io::Error::from).flatten() {
                 tracing::warn!("cannot write {FILE_NAME}, so a restart may need DNS: {error}");
+                // Try again in the next round, even if no address changes.
                 changes.mark_changed();
                 tokio::time::sleep(PAUSE_AFTER_ERROR).await;
             }
+            // The changes during this pause are written together.
             tokio::time::sleep(PAUSE).await;
         }
     });

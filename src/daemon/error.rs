@@ -46,8 +46,8 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Replaces an error from a late step of the start by [`Self::Store`], if `store` is its cause.
-    /// Returns any other error as it is.
+    /// Turns an error from a late step of the start into [`Self::Store`], if stored data was
+    /// unreadable or `store` has met a fault of its database. Returns any other error as it is.
     ///
     /// Any step may be the first to read a damaged page of the database, or to meet a failing disk.
     /// The operator should get the same message and exit code as if opening the store had failed.

@@ -67,7 +67,7 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    /// Fails if the backup and the data folder are mistaken for each other.
+    /// Fails if `--data` names a backup, or if the backup's path names a data folder.
     pub fn check(&self) -> Result<(), RestoreError> {
         if is_backup(&self.data) {
             return Err(RestoreError::Usage(format!(
@@ -75,6 +75,7 @@ impl RestoreArgs {
                 self.data.display()
             )));
         }
+        // `is_new` is also false for a folder that cannot be read, which need not be a data folder.
         if let Some(backup) = &self.backup
             && fs::read_dir(backup).is_ok()
             && !Store::is_new(backup)
@@ -139,8 +140,9 @@ pub fn restore(
     secrets: &[String],
 ) -> Result<Restored, RestoreError> {
     let data = &args.data;
-    let parsed = secrets.iter().map(|text| text.parse());
-    let secrets: Vec<NetworkSecret> = parsed
+    let secrets: Vec<NetworkSecret> = secrets
+        .iter()
+        .map(|text| text.parse())
         .collect::<Result<_, _>>()
         .map_err(|error| RestoreError::Usage(format!("GOSSIP_CDN_SECRET: {error}")))?;
     let keys = FolderKeys::of(&secrets);
@@ -255,7 +257,8 @@ fn draft_from_copy(
     })
 }
 
-/// Opens the folder of the node `old_id` without its keys, which move into a folder of their own.
+/// Opens the data folder of the node `old_id`, whose own keys cannot be decrypted with `keys`.
+/// Moves them into the subfolder `old-keys-ID`.
 fn draft_without_keys(
     data: &Path,
     keys: &FolderKeys,
@@ -268,6 +271,7 @@ fn draft_without_keys(
     };
     let restoration = Restoration::of_copy(data, new_keys)?;
     make_dir(&aside)?;
+    // The store sets aside only its own keys. These two are kept outside of it.
     for name in [admin_key::FILE_NAME, acme::files::FOLDER] {
         if data.join(name).exists() {
             fs::rename(data.join(name), aside.join(name))?;

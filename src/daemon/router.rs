@@ -91,8 +91,8 @@ pub(super) async fn route(
     serve_api(&guards, request, next).await
 }
 
-/// The middleware of the port that redirects to HTTPS. It serves only the purges of sites itself,
-/// because applications send them to port 80.
+/// The middleware of the port that redirects to HTTPS. It serves a request that purges a site's
+/// cache, because applications send those to port 80. All other requests go on to the redirect.
 pub(super) async fn route_purges(
     worker: Data<cache::Worker>,
     sites: Data<Sites>,
@@ -323,6 +323,7 @@ fn is_between_nodes(request: &HttpRequest) -> bool {
     let Some(caller) = gossip::caller_of(request) else {
         return false;
     };
+    // `trusts` returns `Some` for every member, whether it is trusted or not.
     let is_member = |service: &Data<Service>| matches!(service.trusts(caller), Ok(Some(_)));
     is_for_peer_api(request) || request.app_data().is_some_and(is_member)
 }

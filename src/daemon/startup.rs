@@ -41,9 +41,10 @@ pub(crate) async fn start(
     config: NodeConfig,
     announcer: &mut Announcer,
 ) -> Result<RunningNode, StartError> {
-    let mut opened = None;
-    let result = Box::pin(run_steps(config, announcer, &mut opened)).await;
-    match opened {
+    // If a step fails after the store was opened, the store may know the real cause.
+    let mut opened_store = None;
+    let result = Box::pin(run_steps(config, announcer, &mut opened_store)).await;
+    match opened_store {
         Some(store) => result.map_err(|error| error.with_cause_in(&store)),
         None => result,
     }

@@ -51,6 +51,7 @@ impl ClientCertificates {
 }
 
 impl CertificateSource for ClientCertificates {
+    /// Describes the operator's certificate if there is one, and otherwise the one from ACME.
     fn state(&self, name: &str) -> CertificateState {
         if let Some(certificate) = &self.provided {
             return CertificateState::Provided {

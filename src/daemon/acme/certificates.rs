@@ -202,7 +202,8 @@ impl Certificates {
         self.has_valid(name, now) || self.has_valid(&wildcard_of(name), now)
     }
 
-    /// Describes the certificate that a client gets under `name`.
+    /// Describes the certificate that a client gets under `name`: when it expires, if one is
+    /// issued, and the last error in ordering it.
     pub(crate) fn state(&self, name: &str) -> CertificateState {
         let slots = self.slots.read();
         let slot = slot_for_client(&slots, name);

@@ -15,21 +15,23 @@ pub(super) fn read(keys: &FolderKeys, file: &Path) -> io::Result<Vec<u8>> {
         .map_err(io::Error::other)
 }
 
-/// Replaces `file` with one that only this user can read. After a crash, the file has either the
-/// old or the new bytes.
+/// Encrypts `secret` with `keys`, and replaces `file` with it. Only this user can read the new
+/// file. After a crash, the file has either the old or the new bytes.
 pub(super) fn write(keys: &FolderKeys, file: &Path, secret: &[u8]) -> io::Result<()> {
     if let Some(folder) = file.parent() {
         fs::create_dir_all(folder)?;
     }
     let draft = file.with_extension("new");
-    replace(file, &draft, &keys.encrypt(FOLDER, secret)).map(drop)
+    let stored = keys.encrypt(FOLDER, secret);
+    replace(file, &draft, &stored)?;
+    Ok(())
 }
 
 /// Encrypts the key files in the data folder `data` with the current secret, if they are plain or
 /// encrypted with an old one. A file that cannot be decrypted stays as it is.
 pub(crate) fn encrypt_again(keys: &FolderKeys, data: &Path) -> io::Result<()> {
-    for authority in list_without_drafts(&data.join(FOLDER))? {
-        for file in list_without_drafts(&authority)? {
+    for authority_folder in list_without_drafts(&data.join(FOLDER))? {
+        for file in list_without_drafts(&authority_folder)? {
             let stored = fs::read(&file)?;
             if !keys.is_current(&stored)
                 && let Ok(secret) = keys.decrypt(FOLDER, &stored)

@@ -29,9 +29,11 @@ impl Opening<'_> {
             return Err(error.into());
         };
         let keys = config.folder_keys();
-        // The folder has moved on from the configured secret, so the configuration is outdated.
-        let has_replaced_secret = folder.replaced.is_some_and(|key| keys.contains(key));
-        if has_replaced_secret || config.peers.is_empty() {
+        // If the configuration has the secret that this folder has replaced, then it is the
+        // configuration that is outdated, and not the folder.
+        let is_config_outdated = folder.replaced.is_some_and(|key| keys.contains(key));
+        let has_nobody_to_ask = config.peers.is_empty();
+        if is_config_outdated || has_nobody_to_ask {
             return Err(error.into());
         }
         if !self
@@ -59,10 +61,11 @@ impl Opening<'_> {
     /// Greets the peers for up to [`ROUNDS`] rounds. Returns whether one of them proves that it has
     /// `secret`, and is a member of `network`.
     async fn peers_confirm_secret(&self, network: NetworkId, secret: &NetworkSecret) -> bool {
-        let (_, greeter, credential) = new_greeter(self.fresh_key, &self.config.cluster, secret);
+        let (_id, greeter, credential) = new_greeter(self.fresh_key, &self.config.cluster, secret);
         for _ in 0..ROUNDS {
             let mut answers = greet_all(&self.config.peers, &greeter, &credential).await;
-            let (round, _) = evaluate_answers(&mut answers, secret);
+            let (round, _entrances) = evaluate_answers(&mut answers, secret);
+            // The round lists only the networks of those members that have proved the secret.
             if round.networks.contains(&network) {
                 return true;
             }

@@ -50,6 +50,7 @@ fn take_entry(response: &ServiceResponse) -> Option<(Section, AuditEntry)> {
     let mut extensions = request.extensions_mut();
     let details: &mut Details = extensions.get_mut()?;
     details.on_abandoned = None;
+    // An API marks a request by giving it an action.
     let action = details.action?;
 
     let status = response.status();
@@ -60,12 +61,13 @@ fn take_entry(response: &ServiceResponse) -> Option<(Section, AuditEntry)> {
     let result = if has_succeeded {
         "done"
     } else if status == StatusCode::GATEWAY_TIMEOUT {
+        // The change may or may not have taken effect.
         "undecided"
     } else {
         status.as_str()
     };
-    // A failed request that has consequences has completed some of its steps, and counts as a
-    // change.
+    // A client error counts as a refusal only if nothing was changed. A request that has
+    // consequences has completed some of its steps, so it is recorded as a change.
     let is_refused = status.is_client_error() && details.consequences.is_empty();
     let section = if action == Action::Routine || is_refused {
         Section::Routine
@@ -89,7 +91,8 @@ fn has_valid_key(details: &Details) -> bool {
 /// Builds an audit entry from what the handlers have noted in `details`.
 fn build_entry(details: &Details, method: &str, path: &str, result: &str) -> AuditEntry {
     let (key, address) = details.key_and_address();
-    // The subject of a link is the path of its URL.
+    // If no object is noted, the subject takes its place. The subject of a shared link is the path
+    // of its URL, so it needs decoding.
     let subject = details.subject.as_deref().unwrap_or_default();
     let subject = percent_decode_str(subject.trim_start_matches('/')).decode_utf8_lossy();
     AuditEntry {

@@ -117,7 +117,8 @@ pub(super) struct Redirector {
 }
 
 impl Redirector {
-    /// Opens the port, if the flag is set.
+    /// Listens on the address of `--redirect-from`, for redirects to `https_port`. Returns `None`
+    /// without that flag.
     pub(super) fn listen(config: &NodeConfig, https_port: u16) -> Result<Option<Self>, StartError> {
         let Some(address) = config.redirect_from else {
             return Ok(None);
@@ -150,6 +151,7 @@ impl Redirector {
             max_waiting: Some(MAX_REDIRECTED),
             ..serve::Settings::default()
         };
+        // This server needs no data about its connections.
         serve::serve(vec![self.listener], settings, app, |_, _| ())
     }
 }
