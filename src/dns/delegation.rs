@@ -239,7 +239,8 @@ fn is_listed(node: &DnsNode, servers: &[ListedServer]) -> bool {
         .any(|address| node.addresses.contains(address))
 }
 
-/// Returns whether a name server answers for the domain as a node does.
+/// Returns whether `server` serves the domain as a node does, by asking it for a record that only
+/// nodes have.
 async fn serves_domain(server: &ListedServer, domain: &Domain) -> bool {
     let (name, data) = domain.distinctive_record();
     let kind = data.record_type();

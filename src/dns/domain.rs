@@ -74,7 +74,8 @@ impl Entry {
         self.has(RecordType::A) || self.has(RecordType::AAAA)
     }
 
-    /// Returns the fixed records of one type, under `name`.
+    /// Returns this entry's fixed records of one type. They get the name `name`, which an entry
+    /// does not know itself, and which differs from query to query for a wildcard.
     pub(crate) fn records(&self, name: &Name, kind: RecordType) -> Vec<Record> {
         let Some(&ttl) = self.ttls.get(&kind) else {
             return Vec::new();
@@ -86,7 +87,8 @@ impl Entry {
             .collect()
     }
 
-    /// Adds a fixed record, unless it is there already.
+    /// Adds a fixed record, unless it is there already. All records of its type get the lowest of
+    /// their TTLs.
     fn insert(&mut self, ttl: u32, data: RData) {
         let lowest = self.ttls.entry(data.record_type()).or_insert(ttl);
         *lowest = ttl.min(*lowest);
@@ -172,6 +174,7 @@ impl Domain {
     pub(crate) fn cut_above(&self, name: &Name) -> Option<Cut<'_>> {
         for labels in self.apex.iter().len()..=name.iter().len() {
             let ancestor = name.trim_to(labels);
+            // If an ancestor does not exist, nothing below it does, so there is no cut.
             let entry = self.names.get(&ancestor)?;
             if entry.has(RecordType::NS) && ancestor != self.apex {
                 return Some(Cut::Delegation(ancestor, entry));
@@ -239,6 +242,7 @@ impl Domain {
 
         let kind = record.kind();
         let is_apex = record.name == self.apex;
+        // `self.soa` is the first SOA record that was given, or else the default one.
         let is_own_soa = is_apex && record.data == self.soa;
         if kind == SOA && !is_own_soa {
             return Err("a domain has one SOA record, whose name is the domain itself");
@@ -258,6 +262,7 @@ impl Domain {
 
         let entry = self.entry(&record.name);
         entry.insert(record.ttl, record.data.clone());
+        // The domain itself always has its SOA record, so this also refuses a CNAME there.
         if entry.has(CNAME) && entry.fixed.len() > 1 {
             return Err(
                 "a name with a CNAME can have no other record, and the domain itself can have no \
@@ -272,10 +277,10 @@ impl Domain {
 
     /// Describes those of the domain's records that are not served as they are written.
     fn warnings_about(&self, records: &[FixedRecord]) -> Vec<String> {
-        let mut servers = HashSet::new();
+        let mut name_servers = HashSet::new();
         for data in self.names.values().flat_map(|entry| &entry.fixed) {
             if let RData::NS(NS(server)) = data {
-                servers.insert(server);
+                name_servers.insert(server);
             }
         }
 
@@ -285,7 +290,9 @@ impl Domain {
             let mut warn = |why: String| warnings.push(record.remark(&why));
             match self.cut_above(&record.name) {
                 Some(Cut::Delegation(cut, _)) => {
-                    let is_glue = kind.is_ip_addr() && servers.contains(&record.name);
+                    // At and below a delegation, only its own records and the addresses of name
+                    // servers (glue) are served.
+                    let is_glue = kind.is_ip_addr() && name_servers.contains(&record.name);
                     let is_delegation =
                         record.name == cut && matches!(kind, RecordType::NS | RecordType::DS);
                     if !is_glue && !is_delegation {
@@ -294,6 +301,8 @@ impl Domain {
                         && cut.zone_of(server)
                         && !self.names.get(server).is_some_and(Entry::has_address)
                     {
+                        // This name server is within the zone that it serves, so resolvers cannot
+                        // find it without glue.
                         warn(format!("resolvers need the record `{server} A ADDRESS`"));
                     }
                 }
@@ -313,9 +322,12 @@ impl Domain {
         warnings
     }
 
-    /// Steers the name of a site, and warns if the domain's records prevent that.
+    /// Makes the host name of a site resolve to the nodes, and warns if the domain's records
+    /// prevent that. Ignores a host outside the domain.
     fn steer_site(&mut self, host: &str) {
-        let Some(name) = self.steer(host, None) else {
+        // All nodes serve a site.
+        let configured_host = None;
+        let Some(name) = self.steer(host, configured_host) else {
             return;
         };
         let leads_to_nodes = self.names[&name].is_steered && self.cut_above(&name).is_none();
@@ -327,30 +339,34 @@ impl Domain {
         }
     }
 
-    /// Steers a host name of the API, and the names of buckets below it.
+    /// Makes a host name of the API, and the names of buckets below it, resolve to the nodes that
+    /// serve it. Ignores a host outside the domain.
     pub(crate) fn steer_api(&mut self, host: &str, served_by: ServedBy) {
         let configured_host = (served_by == ServedBy::ConfiguredNodes).then_some(host);
         let Some(name) = self.steer(host, configured_host) else {
             return;
         };
-        let buckets = format!("*.{host}");
+        let bucket_hosts = format!("*.{host}");
         let entry = &self.names[&name];
         if entry.is_steered && !entry.has(RecordType::CNAME) {
-            self.steer(&buckets, configured_host);
+            self.steer(&bucket_hosts, configured_host);
             return;
         }
-        // The operator has pointed the name somewhere, perhaps at a proxy. The buckets follow it.
-        if let Some(buckets) = name_of(&buckets)
-            && !self.names.contains_key(&buckets)
+        // The operator has given the name a fixed address or an alias, perhaps of a proxy. The
+        // names of buckets become aliases of it, unless their wildcard exists already.
+        if let Some(wildcard) = name_of(&bucket_hosts)
+            && !self.names.contains_key(&wildcard)
         {
             let alias = RData::CNAME(CNAME(name));
-            self.entry(&buckets).insert(DEFAULT_TTL, alias);
+            self.entry(&wildcard).insert(DEFAULT_TTL, alias);
         }
     }
 
     /// Makes `host` resolve to the nodes, unless it has a fixed address, and serves ACME challenges
-    /// for it. A name that is steered already keeps its nodes. Returns `None` for a host outside
-    /// the domain.
+    /// for it. Returns it as a DNS name, or `None` if it is outside the domain.
+    ///
+    /// With `configured_host`, it resolves only to the nodes that have that name in their
+    /// configuration. A name that is steered already keeps its nodes.
     fn steer(&mut self, host: &str, configured_host: Option<&str>) -> Option<Name> {
         let name = name_of(host).filter(|name| self.apex.zone_of(name))?;
         let entry = self.entry(&name);
@@ -358,8 +374,8 @@ impl Domain {
             entry.is_steered = true;
             entry.configured_host = configured_host.map(str::to_owned);
         }
-        if let Some(name) = challenge_name(host) {
-            self.entry(&name).has_challenges = true;
+        if let Some(challenge) = challenge_name(host) {
+            self.entry(&challenge).has_challenges = true;
         }
         Some(name)
     }

@@ -52,6 +52,8 @@ impl<'a> Lookup<'a> {
                 Step::Done(code) => return code,
                 Step::Follow(target) => target,
             };
+            // `name` is now the target of an alias. It is not followed if the query asks for the
+            // alias itself, or if the answer has passed this name before.
             let wants_alias = matches!(query.query_type, RecordType::CNAME | RecordType::ANY);
             let is_loop = response
                 .answers
@@ -74,10 +76,12 @@ impl<'a> Lookup<'a> {
         domains.find(|domain| domain.apex.zone_of(name))
     }
 
-    /// Adds what `domain` says about one of its names to `response`.
+    /// Adds what `domain` says about one of its names to `response`. Returns the response code, or
+    /// the target to follow if the name is an alias.
     fn answer_for(&mut self, domain: &Domain, name: &Name, response: &mut Message) -> Step {
         match domain.cut_above(name) {
-            // The DS record of a delegation belongs to the parent (RFC 4035 section 3.1.4.1).
+            // The DS record of a delegation belongs to the parent (RFC 4035 section 3.1.4.1), so
+            // this query is answered below like any other.
             Some(Cut::Delegation(cut, _))
                 if cut == *name && self.query.query_type == RecordType::DS => {}
             Some(Cut::Delegation(cut, entry)) => {
@@ -101,7 +105,8 @@ impl<'a> Lookup<'a> {
             response.answers.push(alias);
             return Step::Follow(target);
         }
-        let Some(records) = self.records(domain, name, entry) else {
+        let Some(records) = self.select_records(domain, name, entry) else {
+            // No node is known for this name. A failure makes the resolver ask another server.
             response.metadata.authoritative = false;
             return Step::Done(ResponseCode::ServFail);
         };
@@ -115,7 +120,12 @@ impl<'a> Lookup<'a> {
 
     /// Selects the records of a name that answer the query. Returns `None` if the name leads to the
     /// nodes and none is known, so that the resolver asks another server.
-    fn records(&mut self, domain: &Domain, name: &Name, entry: &Entry) -> Option<Vec<Record>> {
+    fn select_records(
+        &mut self,
+        domain: &Domain,
+        name: &Name,
+        entry: &Entry,
+    ) -> Option<Vec<Record>> {
         let kind = self.answer_type(entry);
         let record = |ttl, data| Record::from_rdata(name.clone(), ttl, data);
         if entry.is_steered && kind.is_ip_addr() {
@@ -173,7 +183,8 @@ impl<'a> Lookup<'a> {
         let wants_ipv4 = kind == RecordType::A;
         let has_family = |node: &&Candidate| node.addresses_of_family(wants_ipv4).next().is_some();
         if !candidates.iter().any(has_family) {
-            // This answer is the same for all clients.
+            // No node has an address of this family. That holds for all clients, so the scope of
+            // the answer is not narrowed.
             return Some(Vec::new());
         }
         let position = Position::of(self.client, &domain.networks, self.geography);
@@ -200,6 +211,7 @@ fn answer_by_dname(name: &Name, owner: &Name, entry: &Entry, response: &mut Mess
         response.answers.push(dname);
     }
 
+    // The alias is `name` with `owner` replaced by the target of the DNAME record.
     let prefix = name.iter().take(name.iter().len() - owner.iter().len());
     let Ok(target) = Name::from_labels(prefix.chain(suffix.iter())) else {
         // The new name would be too long.

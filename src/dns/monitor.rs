@@ -79,8 +79,11 @@ impl BuiltDomains {
         Arc::clone(&self.domains)
     }
 
-    /// Builds each domain, with the names of the sites and of the API. The declared names come
-    /// before the configured ones, because a name that is steered already keeps its nodes.
+    /// Builds each domain, with the host names of the sites and of the API.
+    ///
+    /// A declared name of the API leads to all nodes. A configured name leads only to the nodes
+    /// that have it in their configuration. A name keeps the nodes that it gets first, so the
+    /// declared names are added first.
     fn build(&self) -> Vec<Domain> {
         let mut domains = Vec::new();
         for (name, settings) in &self.names.domains {
@@ -170,6 +173,7 @@ impl Dns {
         let mut domains = BuiltDomains::default();
         loop {
             let Some(inputs) = self.inputs.lock().clone() else {
+                // The other thread has not yet read the store and the core for the first time.
                 sleep(START_INTERVAL).await;
                 continue;
             };
@@ -184,6 +188,7 @@ impl Dns {
             // The timer starts now, so that the probes count towards the interval.
             let next_round = sleep(duration);
 
+            // An answer is `None` if the probe has failed or timed out.
             let other_probes = inputs.others.iter().map(async |(id, target)| {
                 let answer = timeout(duration, probe(service, target)).await;
                 (*id, answer.ok().flatten())
@@ -192,6 +197,7 @@ impl Dns {
             let (own_answer, mut answers) = join(own_probe, join_all(other_probes)).await;
             answers.push((service.id(), own_answer.ok().flatten()));
 
+            // Forget the nodes that are no longer to be probed.
             nodes.retain(|id, _| *id == service.id() || inputs.others.contains_key(id));
             for (id, answer) in answers {
                 nodes.entry(id).or_default().update(id, answer);

@@ -72,8 +72,12 @@ pub async fn change_domain(
     service.change_owner_settings(consent, apply).await
 }
 
-/// Applies a change to the settings of the domain `name`. Fails if the result is not valid, or if
-/// it removes a record or a range that does not exist. `sites` are the host names of all sites.
+/// Applies a change to the settings of the domain `name`. A zone file replaces all records; then
+/// single records and ranges are removed, and then others are added. Returns the records that are
+/// gone, and warnings.
+///
+/// Fails if the result is not valid, or if the change removes a record or a range that does not
+/// exist. `sites` are the host names of all sites.
 fn apply_change(
     name: &str,
     domain: &mut DomainSettings,
@@ -85,7 +89,8 @@ fn apply_change(
         domain.name_servers.clone_from(servers);
     }
     let mut records = read_records(&domain.records, &apex)?;
-    // Records from a setup file keep their spelling, so that the file still matches them.
+    // Reading has normalized the text of each record. Put the stored text back, so that a setup
+    // file that has created the record still matches it.
     for (record, stored) in records.iter_mut().zip(&domain.records) {
         record.text.clone_from(stored);
     }
@@ -104,6 +109,8 @@ fn apply_change(
             }
         }
     }
+    // More records than this never fit into the limit on bytes, so refuse them before the slow
+    // checks.
     if records.len() + change.records.len() > MAX_RECORDS {
         return Err(format!("its records must fit into {MAX_BYTES} bytes"));
     }
@@ -153,45 +160,54 @@ fn take_name_servers(
     domain: &mut DomainSettings,
     has_ns_option: bool,
 ) -> Result<Vec<String>, String> {
-    let is_own = |record: &mut FixedRecord| record.name == *apex && record.kind() == RecordType::NS;
-    let own = Vec::from_iter(records.extract_if(.., is_own));
-    let mut servers = Vec::new();
-    let mut warnings = Vec::new();
-    for record in &own {
-        let RData::NS(NS(server)) = &record.data else {
-            continue;
-        };
-        let server = server.to_lowercase().to_ascii();
-        let server = server.trim_end_matches('.').to_owned();
-        if has_ns_option {
+    let is_apex_ns =
+        |record: &mut FixedRecord| record.name == *apex && record.kind() == RecordType::NS;
+    let ns_records = Vec::from_iter(records.extract_if(.., is_apex_ns));
+    let Some(first) = ns_records.first() else {
+        return Ok(Vec::new());
+    };
+    let mut named_servers = Vec::new();
+    for record in &ns_records {
+        if let RData::NS(NS(server)) = &record.data {
+            let server = server.to_lowercase().to_ascii();
+            named_servers.push((record, server.trim_end_matches('.').to_owned()));
+        }
+    }
+
+    if has_ns_option {
+        let mut warnings = Vec::new();
+        for (record, server) in named_servers {
             if !domain.name_servers.contains(&server) {
                 warnings.push(record.remark(&format!("--ns replaces the name server {server}")));
             }
-            continue;
         }
+        return Ok(warnings);
+    }
+
+    let mut servers = Vec::new();
+    for (record, server) in named_servers {
         host_name(&server).map_err(|why| record.remark(&why))?;
         if !servers.contains(&server) {
             servers.push(server);
         }
     }
-
-    if !has_ns_option && let Some(first) = own.first() {
-        if domain.name_servers.is_empty() {
-            warnings.push(first.remark(&format!(
-                "the name servers are now {}; unless these are your nodes, name those with --ns",
-                servers.join(", ")
-            )));
-            domain.name_servers = servers;
-        } else if BTreeSet::from_iter(&servers) != BTreeSet::from_iter(&domain.name_servers) {
-            return Err(first.remark(&format!(
-                "the file has other name servers than the domain; keep them with `--ns {}`, or \
-                 change them with `--ns {}`",
-                domain.name_servers.join(","),
-                servers.join(",")
-            )));
-        }
+    if domain.name_servers.is_empty() {
+        let warning = first.remark(&format!(
+            "the name servers are now {}; unless these are your nodes, name those with --ns",
+            servers.join(", ")
+        ));
+        domain.name_servers = servers;
+        return Ok(vec![warning]);
     }
-    Ok(warnings)
+    if BTreeSet::from_iter(&servers) != BTreeSet::from_iter(&domain.name_servers) {
+        return Err(first.remark(&format!(
+            "the file has other name servers than the domain; keep them with `--ns {}`, or \
+             change them with `--ns {}`",
+            domain.name_servers.join(","),
+            servers.join(",")
+        )));
+    }
+    Ok(Vec::new())
 }
 
 /// Returns the zone file of a domain. It lacks the names that lead to the nodes, so that applying
@@ -207,7 +223,8 @@ fn write_zone_file(name: &str, domain: &DomainSettings) -> Result<String, String
     let apex = host_name(name)?;
     let mut records = read_records(&domain.records, &apex)?;
     let primary = domain.name_servers.first().ok_or("it has no name server")?;
-    let soa = match records.iter().position(|soa| soa.kind() == RecordType::SOA) {
+    let is_soa = |record: &FixedRecord| record.kind() == RecordType::SOA;
+    let soa = match records.iter().position(is_soa) {
         Some(position) => records.remove(position),
         None => default_soa(&apex, primary)?,
     };

@@ -162,14 +162,15 @@ pub(crate) fn check_families(nodes: &[DnsNode]) -> Vec<DnsProblem> {
                 zones_with_family.extend(&node.zone);
             }
         }
-        let Some(other) = zones_with_family.first() else {
+        // If no zone has this family, all clients are treated alike.
+        let Some(example_zone) = zones_with_family.first() else {
             continue;
         };
         for zone in zones.difference(&zones_with_family) {
             problems.push(DnsProblem {
                 detail: format!(
-                    "the zone {other} has {family}, but clients that are sent to {zone} get no \
-                     such address"
+                    "the zone {example_zone} has {family}, but clients that are sent to {zone} get \
+                     no such address"
                 ),
                 remedy: format!("give a node of {zone} an {family} address with --public-address"),
                 records: Vec::new(),

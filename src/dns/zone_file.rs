@@ -59,31 +59,35 @@ impl FixedRecord {
     }
 }
 
-/// Reads the zone file of the domain `apex`. The error names the line, and says what is wrong.
+/// Reads the zone file of the domain `apex`. A record that is valid, but probably not what its
+/// author has meant, gets a [`FixedRecord::doubt`]. The error names the line, and says what is
+/// wrong.
 pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, String> {
     let entries = entries::split(text).map_err(|(line, why)| format!("line {line}: {why}"))?;
     let mut reader = Reader::new(apex);
     let mut records = Vec::new();
-    // The positions of records with a relative name that looks like a full one, and that name.
-    let mut doubtful = Vec::new();
+    // The relative names that look like full ones: the index of the record, and the name as it is
+    // read, with the origin appended.
+    let mut suspects = Vec::new();
     for entry in &entries {
         let at_line = |why| format!("line {}: {why}", entry.line);
         let Some(mut record) = reader.read(entry).map_err(at_line)? else {
             continue;
         };
-        // In a file, this is valid syntax, and so is only a warning.
+        // An unquoted text is valid syntax in a file, so here it causes only a warning.
         record.doubt = refuse_unquoted_text(entry).err();
         for position in full_names_without_dot(entry, &reader.origin)? {
             let name = reader.absolute(&entry.words[position])?;
-            doubtful.push((records.len(), name.to_ascii_lowercase()));
+            suspects.push((records.len(), name.to_ascii_lowercase()));
         }
         records.push(record);
     }
 
-    // Such a name is doubtful if the file has no record for it, or if it has the domain twice.
+    // Such a name probably lacks its final dot if the file has no record for it, or if it ends with
+    // the domain twice, as in `www.example.org.example.org.`.
     let apex = apex.to_ascii();
     let names = BTreeSet::from_iter(records.iter().map(|it| it.name.to_lowercase().to_ascii()));
-    for (index, name) in doubtful {
+    for (index, name) in suspects {
         if !names.contains(&name) || name.ends_with(&format!("{apex}{apex}")) {
             // The final dot of the name also ends the sentence.
             let doubt = format!("it has the name {name} Does that lack a final dot?");
@@ -102,10 +106,12 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
             return Err(usage.to_owned());
         };
         let mut reader = Reader::new(apex);
+        // A directive such as `$TTL` is not a record.
         if entry.words[0].starts_with('$') {
             return Err(usage.to_owned());
         }
-        // A single record is read as the form of a DNS provider would read it.
+        // People write a single record as in the web form of a DNS provider, where a full name
+        // needs no final dot. So add that dot.
         for position in full_names_without_dot(entry, &reader.origin)? {
             entry.words[position].push('.');
         }
@@ -127,17 +133,20 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
 fn full_names_without_dot(entry: &ZoneEntry, origin: &str) -> Result<Vec<usize>, String> {
     let Fields {
         owner, kind, data, ..
-    } = Fields::of(entry)?;
+    } = Fields::parse(entry)?;
     let mut full_names = Vec::new();
     if owner.is_some_and(|owner| ends_with_domain(owner, origin)) {
+        // The owner is the first word.
         full_names.push(0);
     }
+    // The data are the last words of the entry.
+    let data_start = entry.words.len() - data.len();
     for &position in name_positions(kind, data) {
         if let Some(name) = data.get(position)
             && mask_escapes(name).contains('.')
             && !is_absolute(name)
         {
-            full_names.push(entry.words.len() - data.len() + position);
+            full_names.push(data_start + position);
         }
     }
     Ok(full_names)
@@ -146,7 +155,7 @@ fn full_names_without_dot(entry: &ZoneEntry, origin: &str) -> Result<Vec<usize>,
 /// Fails if a record has a text without quotes, of which a zone file would drop the spaces, or the
 /// part after a semicolon. The form of a DNS provider would keep such a text whole.
 fn refuse_unquoted_text(entry: &ZoneEntry) -> Result<(), String> {
-    let Fields { kind, data, .. } = Fields::of(entry)?;
+    let Fields { kind, data, .. } = Fields::parse(entry)?;
     // Outside quotes, spaces are not part of a text, and a semicolon ends it.
     let is_text = format_of(kind) == Rtype::TXT && data.first().is_some_and(|word| word != GENERIC);
     let is_bare = |word: &String| !word.contains('"');
@@ -168,14 +177,16 @@ struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    fn of(entry: &'a ZoneEntry) -> Result<Self, String> {
+    /// Splits the words of a record, `[OWNER] [TTL] [IN] TYPE DATA`, into its fields. An indented
+    /// entry has no owner.
+    fn parse(entry: &'a ZoneEntry) -> Result<Self, String> {
         let mut words = entry.words.iter();
         let owner = if entry.is_indented {
             None
         } else {
             words.next().map(String::as_str)
         };
-        // The TTL and the class come in either order.
+        // The TTL and the class `IN` come in either order. The first other word is the type.
         let mut ttl = None;
         while let Some(word) = words.next() {
             if ttl.is_none() && word.starts_with(|first: char| first.is_ascii_digit()) {
@@ -233,13 +244,13 @@ impl<'a> Reader<'a> {
 
     /// Reads an entry that is a record, and remembers its owner and its TTL for the following ones.
     fn read_record(&mut self, entry: &ZoneEntry) -> Result<FixedRecord, String> {
-        let fields = Fields::of(entry)?;
+        let fields = Fields::parse(entry)?;
         if let Some(owner) = fields.owner {
             self.last_owner = Some(self.absolute(owner)?);
         }
         let owner = self.last_owner.clone();
         let owner = owner.ok_or("the first record needs a name, so it cannot be indented")?;
-        let data_text = self.write_out(&fields)?;
+        let data_text = self.normalize_data(&fields)?;
         let (name, data) = data::read(&owner, fields.kind, &data_text)?;
         if !self.apex.zone_of(&name) {
             return Err(format!("{owner} is not within the domain"));
@@ -266,8 +277,9 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Returns the data of a record with absolute names, times in seconds, and quoted texts.
-    fn write_out(&self, fields: &Fields) -> Result<String, String> {
+    /// Returns the data of a record with absolute names, times in seconds, and quoted texts. Data
+    /// that is given as bytes ([`GENERIC`]) stays as it is.
+    fn normalize_data(&self, fields: &Fields) -> Result<String, String> {
         let is_generic = fields.data.first().is_some_and(|word| word == GENERIC);
         let names = name_positions(fields.kind, fields.data);
         let mut words = Vec::new();
@@ -288,7 +300,8 @@ impl<'a> Reader<'a> {
         Ok(words.join(" "))
     }
 
-    /// Completes a name with the origin, unless it has a final dot.
+    /// Completes a name with the origin, unless it has a final dot. `@` stands for the origin
+    /// itself. Fails if the name has an empty label or a quote.
     fn absolute(&self, name: &str) -> Result<String, String> {
         let masked = mask_escapes(name);
         let has_empty_label = masked.contains("..") || (name.starts_with('.') && name != ".");
@@ -322,7 +335,8 @@ fn ends_with_domain(name: &str, apex: &str) -> bool {
     name.ends_with(&format!(".{apex}"))
 }
 
-/// Makes an absolute name relative to the domain `apex`, unless that would be ambiguous.
+/// Makes an absolute name relative to the domain `apex`. The name stays absolute if its relative
+/// form would be read as another name: `@`, or one that itself ends with the domain.
 fn shorten(name: &str, apex: &str) -> String {
     let name = name.to_ascii_lowercase();
     if name == apex {

@@ -53,7 +53,8 @@ pub(super) fn format_of(kind: Rtype) -> Rtype {
     }
 }
 
-/// Returns the positions of the names among the words of a record's data.
+/// Returns which of the `words` of a record's data are domain names, counted from 0. Data that is
+/// given as bytes ([`GENERIC`]) has none.
 pub(super) fn name_positions(kind: Rtype, words: &[String]) -> &'static [usize] {
     if words.first().is_some_and(|word| word == GENERIC) {
         return &[];
@@ -81,6 +82,8 @@ pub(super) fn read(owner: &str, kind: Rtype, data: &str) -> Result<(Name, RData)
         Err(error) => return Err(explain(kind, &error.to_string())),
     };
 
+    // Convert the record from the types of the crate `domain` to those of hickory-proto: the name
+    // by its labels, and the data through its wire format.
     let labels = record.owner().iter_labels();
     let labels = labels.filter(|label| !label.is_root());
     let name = Name::from_labels(labels.map(|label| label.as_slice()))
@@ -104,8 +107,9 @@ fn explain(kind: Rtype, error: &str) -> String {
     }
 }
 
-/// Validates data in the format of messages. Only the types that the name server looks into, or
-/// whose names it may compress, stay decoded. All others go out byte for byte.
+/// Validates a record's data in wire format. Returns it decoded only for the types that the name
+/// server looks into, or whose names it may compress. All others are returned as raw bytes, and so
+/// are served unchanged.
 fn decode(kind: RecordType, bytes: Vec<u8>) -> Result<RData, String> {
     use RecordType::{A, AAAA, CNAME, MX, NS, PTR, SOA};
 

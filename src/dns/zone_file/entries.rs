@@ -19,8 +19,10 @@ pub(super) struct ZoneEntry {
 pub(super) fn split(text: &str) -> Result<Vec<ZoneEntry>, (usize, &'static str)> {
     let mut entries = Vec::new();
     let mut entry = ZoneEntry::default();
+    // The number of open parentheses. While there are any, the entry goes on in the next line.
     let mut depth = 0;
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    let byte_order_mark = '\u{feff}';
+    for (number, line) in (1..).zip(text.trim_start_matches(byte_order_mark).lines()) {
         if depth == 0 {
             entry = ZoneEntry {
                 line: number,
@@ -51,7 +53,9 @@ impl ZoneEntry {
             match character {
                 '\\' => {
                     let escaped = characters.next().ok_or("it ends with a backslash")?;
-                    // For any other character, `push_character` writes an escape of its own.
+                    // The backslash is kept only before a printable character. Any other one
+                    // becomes an escape like `\228` in `push_character`, which brings its own
+                    // backslash.
                     if is_printable(escaped) {
                         word.push('\\');
                     }
@@ -99,6 +103,7 @@ fn is_printable(character: char) -> bool {
 
 /// Appends a character, or the escapes of its bytes if it is not printable ASCII.
 fn push_character(word: &mut String, character: char) -> Result<(), &'static str> {
+    // This character stands for bytes that were lost when the file was converted to UTF-8.
     if character == char::REPLACEMENT_CHARACTER {
         return Err("it is not UTF-8; write other bytes like \\228");
     }
