@@ -21,6 +21,7 @@ pub(crate) async fn list_bucket_names(
 ) -> Result<Option<String>, Error> {
     const MAX_NAMED: usize = 20;
 
+    // One further name shows whether there are more.
     let mut names = find_buckets(client, is_wanted, MAX_NAMED + 1).await?;
     if names.len() > MAX_NAMED {
         names[MAX_NAMED] = "and more".to_owned();
@@ -35,6 +36,7 @@ pub(crate) async fn find_buckets(
     limit: usize,
 ) -> Result<Vec<String>, Error> {
     let mut names = Vec::new();
+    // The empty name sorts before all buckets, and `None` means that the last page was read.
     let mut after = Some(String::new());
     while names.len() < limit && after.is_some() {
         let path = with_query("/-/buckets", &[("after", after)]);

@@ -24,7 +24,8 @@ pub const REPLACE_LOST: &str = "upload the files again, restore a backup as an a
 pub const MAKE_ROOM: &str = "delete some files, give the full nodes more space, or add a \
                                     node; the conversion then goes on by itself";
 
-/// Says how much data cannot be converted for lack of room. Returns `None` if there is none.
+/// Says how much data cannot be converted between whole copies and shards, for lack of room.
+/// Returns `None` if there is none.
 pub fn describe_stall(storage: Storage) -> Option<String> {
     if storage.stalled_bytes == 0 {
         return None;
@@ -35,11 +36,11 @@ pub fn describe_stall(storage: Storage) -> Option<String> {
     ))
 }
 
-/// Asks the node to count the copies of all files, and waits for the result. `note` gets a
-/// message for the user if that takes long.
+/// Asks the node to count the copies of all files, and waits for the result. `note` gets a message
+/// for the user after [`BRIEF_WAIT`].
 ///
-/// Stops waiting, with `counting` still set in the response, if the count takes longer than
-/// `max_wait` or has already found unreadable files.
+/// Stops waiting after `max_wait`, or already after [`BRIEF_WAIT`] if the count has found
+/// unreadable files. `counting` is then still set in the response.
 pub async fn count_copies(
     client: &Client,
     max_wait: Duration,

@@ -44,8 +44,9 @@ pub(super) async fn check(client: &Client, keys: &KeyStanding) -> Vec<Finding> {
     findings
 }
 
-/// Returns the buckets that encrypt new files, and have a plain one on their first page of keys.
-/// The files of a site's releases are never encrypted, so sites are left out.
+/// Returns the buckets that encrypt new files, but have a plain one. This is only a sample: it
+/// looks at the first keys of the first [`MAX_SAMPLED`] such buckets. The files of a site's
+/// releases are never encrypted, so sites are left out.
 async fn buckets_with_plain_files(client: &Client) -> Result<Vec<String>, Error> {
     let encrypts = |bucket: &BucketResponse| bucket.encryption && !bucket.site;
     let mut found = Vec::new();

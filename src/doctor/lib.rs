@@ -159,7 +159,8 @@ pub async fn diagnose(client: &Client, observer: Observer, note: &dyn Fn(&str)) 
     let client = &client;
 
     let mut findings = match check_connection_and_clock(client).await {
-        // It says nothing that a node reaches itself, and agrees with its own clock.
+        // It is no news that a node reaches itself and agrees with its own clock, so these findings
+        // are left out.
         Ok(_) if observer == Observer::Node => Vec::new(),
         Ok(findings) => findings,
         Err(error) if observer == Observer::Node => {
@@ -174,6 +175,7 @@ pub async fn diagnose(client: &Client, observer: Observer, note: &dyn Fn(&str)) 
             return vec![Finding::fault("node", error.to_string(), remedy)];
         }
     };
+    // A node that has not joined a network yet cannot answer the other checks.
     if readiness::has_no_network(client).await {
         findings.push(readiness::check(client).await);
         return findings;
@@ -310,7 +312,8 @@ async fn inspect_network(
     findings.extend(clocks::check(&status.time, &known));
     findings.extend(reachability::check(status, &known));
     findings.extend(readiness::check_members(&known, &map));
-    // An incompatible voter also seems to be lost, and must not lead to a recovery either.
+    // A voter with an incompatible version also seems to be lost. Skip the check of the history
+    // then, because it would advise a recovery.
     if !versions::has_incompatible_voter(status) {
         let misses_majority = readiness::misses_majority(client, &known).await;
         findings.push(consensus::check_history(status, &known, misses_majority));
@@ -371,8 +374,8 @@ fn check_root_key(status: &StatusResponse) -> Option<Finding> {
     Some(Finding::warning("access", detail, remedy))
 }
 
-/// Warns if backups have stopped, or have never begun. A network without files, such as a cache,
-/// needs none.
+/// Reports the last backup. Warns if it is overdue, or if there is none although the network stores
+/// files. A network without files, such as a cache, needs none.
 fn check_backup(status: &StatusResponse, stored: Storage) -> Finding {
     let Some(backup) = &status.last_backup else {
         if stored.bytes == 0 {
@@ -438,7 +441,7 @@ async fn check_access_logs(client: &Client) -> Option<Finding> {
 }
 
 /// Warns about host names that clients have used for the node's APIs, but that nobody has declared
-/// with `host add`. Because of a site, the node now refuses undeclared names.
+/// with `host add`. Once a site exists, the node refuses undeclared names (`restricted`).
 ///
 /// Such names can appear late: a node that was cut off when the first site was created reports them
 /// only after it has reconnected.
@@ -531,7 +534,7 @@ fn compare_clocks(local_time: Duration, node_time: Duration) -> Finding {
     }
 }
 
-/// Warns if the node and this client have different versions.
+/// Reports whether the node and this client have the same version, and warns if not.
 fn check_version(status: &StatusResponse) -> Finding {
     let ours = env!("CARGO_PKG_VERSION");
     if status.version == ours {

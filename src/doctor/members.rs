@@ -57,8 +57,9 @@ pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
 
 /// Warns if the node has changed its id since its start, because another node had the same one.
 pub(super) fn check_copied_folder(status: &StatusResponse) -> Option<Finding> {
-    let changes = status.counters.get("keys_taken").copied().unwrap_or(0);
-    if changes == 0 {
+    // A node's id comes from its key, so each new key that it has taken is a change of its id.
+    let id_changes = status.counters.get("keys_taken").copied().unwrap_or(0);
+    if id_changes == 0 {
         return None;
     }
     let detail = "this node's data folder was copied or put back, so the node has taken a new id, \

@@ -13,9 +13,10 @@ use crate::names;
 /// Checks the name servers, and the host names, certificates and origins of all sites. Without the
 /// admin right, there are no findings about single names and origins.
 pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Finding> {
-    let name_servers = dns::check(client).await;
+    let name_server_findings = dns::check(client).await;
+    // Without a site and a preview, the node checks all sites.
     let name_findings = match names::ask(client, None, None).await {
-        Ok(response) => findings_in(&response, &name_servers),
+        Ok(response) => findings_in(&response, &name_server_findings),
         Err(Error::Denied(_)) => Vec::new(),
         Err(error) => vec![Finding::unknown("sites", error.to_string())],
     };
@@ -30,6 +31,8 @@ pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Findi
             findings.push(finding);
         }
     }
+    // The status says only that some certificate is lacking. A finding about a name says more, so
+    // this one is the fallback.
     if status.lacks_certificate && !has_finding("https") {
         findings.push(Finding::warning(
             "https",
@@ -38,7 +41,7 @@ pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Findi
              admin's key, which gets the name and the cause",
         ));
     }
-    findings.extend(name_servers);
+    findings.extend(name_server_findings);
     findings.extend(name_findings);
     findings
 }
@@ -47,10 +50,13 @@ pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Findi
 /// problem if the remedy of an `earlier` finding already lists one of the DNS records that it
 /// needs.
 fn findings_in(response: &NamesResponse, earlier: &[Finding]) -> Vec<Finding> {
-    let is_advised = |record: &String| {
-        let mut remedies = earlier.iter().filter_map(|it| it.remedy.as_deref());
-        remedies.any(|remedy| remedy.lines().any(|line| line == record))
-    };
+    // A remedy has each DNS record on a line of its own.
+    let advised_lines: Vec<&str> = earlier
+        .iter()
+        .filter_map(|finding| finding.remedy.as_deref())
+        .flat_map(str::lines)
+        .collect();
+    let is_advised = |record: &String| advised_lines.contains(&record.as_str());
 
     let mut findings = Vec::new();
     let mut has_problem = false;

@@ -286,7 +286,8 @@ pub(super) fn check_additional_disk(path: &str, disk: &DiskResponse) -> Finding 
     }
 }
 
-/// Returns the end of a sentence about free space, which mentions the trash if there is any.
+/// Returns a clause to append to a sentence about free space, which says that `size` bytes of trash
+/// can be freed. It is empty if there is no trash.
 fn describe_trash(size: u64) -> String {
     if size == 0 {
         return String::new();
