@@ -127,22 +127,23 @@ pub(crate) async fn admit(
     Ok(())
 }
 
-/// Returns what a policy can test of a request.
+/// Returns the facts about a request that the conditions of a policy can test.
 pub(crate) fn circumstances(request: &HttpRequest) -> Circumstances {
     let referer = request.headers().get(header::REFERER);
-    let mut pairs = request.query_string().split('&');
+    // A policy tests encryption by the value of S3's header, for which this parameter stands.
+    let mut parameters = request.query_string().split('&');
+    let asks_for_encryption = parameters.any(|parameter| parameter == "encrypt=true");
     Circumstances {
         may_be_rebound: request.extensions().contains::<UndeclaredName>(),
         referer: referer.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()),
-        encryption: pairs
-            .any(|pair| pair == "encrypt=true")
-            .then(|| "AES256".to_owned()),
+        encryption: asks_for_encryption.then(|| "AES256".to_owned()),
         ..Circumstances::new(request::sender_of(request).address, is_https(request))
     }
 }
 
-/// Checks that the client may list the keys or the versions in `listing`, with the delimiter and
-/// the limit that it has sent.
+/// Checks that the client may list the keys or the versions in `listing`, and marks the request as
+/// authorized. `delimiter` and `limit` are what the client has sent, because a policy can test
+/// them.
 pub(crate) fn check_list(
     request: &HttpRequest,
     action: policy::Action,

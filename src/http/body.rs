@@ -58,6 +58,8 @@ impl<T: DeserializeOwned + 'static> FromRequest for JsonBody<T> {
     type Error = actix_web::Error;
     type Future = LocalBoxFuture<'static, actix_web::Result<Self>>;
 
+    /// Buffers the body within the limits on its size, its time and its client's memory. Only then
+    /// does the extractor of actix-web check its media type and parse it.
     fn from_request(request: &HttpRequest, payload: &mut dev::Payload) -> Self::Future {
         let request = request.clone();
         let payload = Payload::from_request(&request, payload);

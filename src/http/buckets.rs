@@ -304,6 +304,8 @@ pub(crate) async fn change_bucket(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let principal = auth::principal(&request);
+    // The admin right is enough for any change, unless a policy denies this client the S3 action
+    // that makes the same change.
     for action in change.s3_actions() {
         service.authorize_unless_denied(&principal, action, Resource::Bucket(&name))?;
     }
@@ -365,7 +367,8 @@ fn audit_bucket(request: &HttpRequest, name: &str) {
 impl BucketChange {
     /// Returns the actions with which S3 makes this change. A `Deny` of one of them holds here too.
     fn s3_actions(&self) -> Vec<Action> {
-        // Without `..`, a new setting cannot be forgotten.
+        // The pattern names every field, so that a new setting cannot be forgotten. Those with `_`
+        // need no action.
         let Self {
             public,
             listable,

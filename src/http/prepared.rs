@@ -110,8 +110,9 @@ struct PreparedWeight;
 enum Lookup {
     Hit(HttpResponse),
     /// Its response should be prepared, under this key.
-    Wanted(blake3::Hash, Baseline),
-    Nothing,
+    Prepare(blake3::Hash, Baseline),
+    /// The request is not eligible, or is the first of its kind.
+    PassOn,
 }
 
 /// The middleware that answers a request with its prepared response, or else prepares the response
@@ -122,12 +123,13 @@ pub async fn serve_prepared(
 ) -> actix_web::Result<ServiceResponse> {
     match look_up(request.request()) {
         Lookup::Hit(response) => Ok(request.into_response(response)),
-        Lookup::Nothing => next.call(request).await,
-        Lookup::Wanted(key, baseline) => {
+        Lookup::PassOn => next.call(request).await,
+        Lookup::Prepare(key, baseline) => {
+            // Ask the handlers to say whether their response can be reused.
             reuse::invite(request.request());
             let response = next.call(request).await?;
             if let Ok(state) = State::of(response.request()) {
-                let prepared = Prepared::of(&response, baseline).map(Arc::new);
+                let prepared = Prepared::from_response(&response, baseline).map(Arc::new);
                 state.prepared.by_request.insert(key, prepared);
             }
             Ok(response)
@@ -143,19 +145,21 @@ fn look_up(request: &HttpRequest) -> Lookup {
         State::of(request),
         auth::service_of(request),
     ) else {
-        return Lookup::Nothing;
+        return Lookup::PassOn;
     };
     let responses = &state.prepared;
-    let Some(known) = responses.by_request.get(&key) else {
+    let Some(entry) = responses.by_request.get(&key) else {
+        // An entry without a response says that this request has been seen.
         responses.by_request.insert(key, None);
-        return Lookup::Nothing;
+        return Lookup::PassOn;
     };
-    match known.and_then(|prepared| prepared.answer(request, service)) {
+    match entry.and_then(|prepared| prepared.answer(request, service)) {
         Some(response) => {
             responses.hits.inc();
             Lookup::Hit(response)
         }
-        None => Lookup::Wanted(key, service.baseline()),
+        // No response is prepared yet, or it cannot be used now.
+        None => Lookup::Prepare(key, service.baseline()),
     }
 }
 
@@ -165,16 +169,19 @@ fn key_of(request: &HttpRequest) -> Option<blake3::Hash> {
     let is_known = |name: &HeaderName| {
         SELECTING.contains(name) || IRRELEVANT.binary_search(&name.as_str()).is_ok()
     };
+    let is_from_node = || gossip::caller_of(request).is_some();
+    let is_relayed = || request.conn_data::<Relayed>().is_some();
     let is_eligible = request.method() == Method::GET
         && request.version() >= Version::HTTP_11
         && headers.keys().all(is_known)
-        && gossip::caller_of(request).is_none()
-        && request.conn_data::<Relayed>().is_none();
+        && !is_from_node()
+        && !is_relayed();
     if !is_eligible {
         return None;
     }
 
-    // No part can contain a line break, so the text has only one reading.
+    // The parts are separated by line breaks, which none of them can contain. So different requests
+    // never give the same text.
     let mut text = Vec::with_capacity(256);
     text.push(is_https(request).into());
     text.push((request.version() == Version::HTTP_2).into());
@@ -203,8 +210,9 @@ impl PreparedResponses {
 }
 
 impl Prepared {
-    /// Prepares a response that was made after `baseline`, if its handlers allow that.
-    fn of(response: &ServiceResponse, baseline: Baseline) -> Option<Self> {
+    /// Makes a prepared response of one that was made after `baseline`. Returns `None` if its
+    /// handlers have not offered it, or if it may not be right for the next equal request.
+    fn from_response(response: &ServiceResponse, baseline: Baseline) -> Option<Self> {
         let request = response.request();
         let offer = reuse::take(request, response.response())?;
         // A response that has needed a read barrier is not reused, because the next request needs
@@ -256,6 +264,7 @@ impl Prepared {
             return None;
         }
         let body = self.encoded.clone().or_else(|| self.source.read())?;
+        // A client over its limit is left to the usual path, which sends the error.
         auth::admit_visitor(request, service).ok()?;
 
         let mut response = HttpResponse::with_body(StatusCode::OK, body.boxed());

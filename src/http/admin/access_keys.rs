@@ -337,14 +337,16 @@ pub(crate) async fn whoami(
         Identity::Root => CallerKind::Root,
         Identity::Issued(_) => CallerKind::Issued,
         Identity::Subject(_) => CallerKind::Role,
+        // A client without a key gets past `AnyKey` only on an open node.
         Identity::Everybody | Identity::Anonymous | Identity::Link(_) | Identity::Rejected(_) => {
             CallerKind::Open
         }
     };
     let key_name = principal.issued_key().map(|key| key.name.as_str());
     let person_name = principal.subject().and_then(|subject| {
-        let mut names = ["email", "preferred_username", "name"].into_iter();
-        names.find_map(|name| subject.claims.get(name)?.text())
+        // The first of these claims that the person's identity token has is the name.
+        let mut claims = ["email", "preferred_username", "name"].into_iter();
+        claims.find_map(|claim| subject.claims.get(claim)?.text())
     });
     let name = key_name.or(person_name).filter(|name| !name.is_empty());
     Ok(uncached_json(CallerResponse {

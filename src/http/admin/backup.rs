@@ -137,10 +137,11 @@ pub(crate) async fn record_backup(
 /// Registers the time of the last complete backup as a metric.
 pub(super) fn register(registry: &mut Registry, service: &Service) -> Result<(), Error> {
     let time = service.owner_settings()?.last_backup.unwrap_or_default();
+    let seconds = time.0 / 1000;
     let help = "Unix time of the last complete backup at any node; 0 if none is recorded";
     register_gauges(
         registry,
-        &[("last_backup_timestamp_seconds", help, time.0 / 1000)],
+        &[("last_backup_timestamp_seconds", help, seconds)],
     );
     Ok(())
 }

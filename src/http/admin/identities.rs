@@ -72,6 +72,7 @@ pub(crate) async fn put_policy(
 ) -> Result<HttpResponse, HttpError> {
     let change = |identities: &mut Identities| {
         let existing = identities.policies.get(name.as_str());
+        // With `keep`, the client wants an error rather than to replace a different policy.
         if body.keep && existing.is_some_and(|policy| policy.text() != body.document) {
             let why = format!("Another policy has the name {name}.");
             return Err(Error::Conflict("policy-exists", why));

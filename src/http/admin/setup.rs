@@ -67,6 +67,7 @@ pub(crate) async fn apply(
     JsonBody(setup): JsonBody<Setup>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
+    // A setup may restrict the host names, and must not lock out the client that sends it.
     super::hosts::note_own_host(&request, &service).await;
     let plan = Plan::new(&service, &auth::principal(&request), setup, query.prune).await?;
     let consequences = plan.consequences();
@@ -74,6 +75,7 @@ pub(crate) async fn apply(
         auth::note_routine(&request);
         plan.changes()
     } else {
+        // The naming decides which consequences need no confirmation.
         let naming = if query.prune {
             Naming::PruningFile
         } else {

@@ -172,7 +172,8 @@ pub(crate) async fn check_names(
     if let Some(name) = &site
         && service.sites.named(name).is_none()
     {
-        // The store may have got the site only a moment ago.
+        // The store may have got the site only a moment ago, so reload the table of sites before
+        // saying that it does not exist.
         service.refresh_sites().map_err(Error::from)?;
     }
     let record = match &site {
@@ -181,7 +182,7 @@ pub(crate) async fn check_names(
     };
 
     if checker.has_nothing_to_check(&all_sites) {
-        // Spare the other nodes their probes.
+        // Return before `describe`, which would probe the other nodes in vain.
         return Ok(uncached_json(NamesResponse::default()));
     }
 

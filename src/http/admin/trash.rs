@@ -132,6 +132,7 @@ pub(crate) async fn read_from_trash(
     let path = query.path.parse()?;
     let id = query.id.parse()?;
     let principal = principal(&request);
+    // The content is from any uploader, so an admin's browser must neither keep nor run it.
     let mut response = HttpResponse::Ok();
     response
         .insert_header((header::CACHE_CONTROL, "no-store"))
@@ -238,6 +239,7 @@ pub(crate) async fn empty_trash(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     let path = query.path.parse()?;
+    // Name the emptied path in the audit trail.
     let object = query.path.trim_matches('/').to_owned();
     note(&request, |details| details.object = Some(object));
     Ok(uncached_json(
@@ -269,7 +271,9 @@ pub(crate) async fn set_trash_period(
     body: JsonBody<TrashSettings>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    Box::pin(service.set_trash_period(&auth::consent(&request), body.0.period.parse()?)).await?;
+    let consent = auth::consent(&request);
+    let new_period = body.0.period.parse()?;
+    Box::pin(service.set_trash_period(&consent, new_period)).await?;
     let period = service.trash_period()?.to_string();
     Ok(uncached_json(TrashSettings { period }))
 }

@@ -34,8 +34,10 @@ pub(crate) fn note_routine(request: &HttpRequest) {
     note(request, |details| details.action = Some(Action::Routine));
 }
 
-/// Notes the accepted consequences of a request, for the audit trail and the response. A request
-/// with several steps has some even if it has failed.
+/// Notes the consequences that a request has accepted: all of them for the audit trail, and for the
+/// response in the form that the client may see. Does nothing if the route has taken no consent.
+///
+/// A request with several steps can have consequences even if it has failed.
 pub(super) fn note_consequences(request: &HttpRequest) {
     let Some(consent) = request.extensions_mut().remove::<Rc<Consent>>() else {
         return;

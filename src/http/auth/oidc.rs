@@ -23,7 +23,7 @@ use crate::links::base_url_of;
 use crate::{NO_STORE, uncached_json};
 
 /// The query of a sign-in that has been sent to the node's public URL.
-const MOVED: &str = "moved";
+const REDIRECTED_QUERY: &str = "moved";
 
 /// The role that a workload asks for.
 #[derive(Debug, Deserialize, utoipa::IntoParams)]
@@ -70,6 +70,7 @@ pub(crate) async fn container_credentials(
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
     allow(&request, Exposure::Private);
+    // A missing token is passed on as an empty one, which is refused as invalid.
     let token = request.headers().get(header::AUTHORIZATION);
     let token = token.and_then(|value| value.to_str().ok());
     let terms = TemporaryRequest {
@@ -107,13 +108,13 @@ pub(crate) async fn begin_sign_in(
     check_sign_in_is_safe(&request, &service, &guards)?;
     let console = format!("{}/", base_url_of(&request, &service.settings));
     if needs_redirect_to_console(&request, &console) {
-        let there = format!(
-            "{}{}?{MOVED}",
+        let same_route_at_console = format!(
+            "{}{}?{REDIRECTED_QUERY}",
             console.trim_end_matches('/'),
             request.path()
         );
         return Ok(HttpResponse::SeeOther()
-            .insert_header((header::LOCATION, there))
+            .insert_header((header::LOCATION, same_route_at_console))
             .insert_header(NO_STORE)
             .finish());
     }
@@ -129,14 +130,16 @@ pub(crate) async fn begin_sign_in(
         .finish())
 }
 
-/// Returns whether the browser must first go to the host of `console`, where it will need its
-/// cookie. It is sent there only once, because a proxy may replace the host of each request.
+/// Returns whether the browser must first be redirected to the host of the URL `console`, so that
+/// the cookie is set for the host at which the sign-in ends. It is redirected only once: behind a
+/// proxy that replaces the host of each request, the hosts never match.
 fn needs_redirect_to_console(request: &HttpRequest, console: &str) -> bool {
     let console = console.parse::<Uri>().unwrap_or_default();
-    let is_there = host_name(request.head())
+    let is_at_console = host_name(request.head())
         .zip(console.host())
-        .is_some_and(|(here, there)| here.eq_ignore_ascii_case(there));
-    !is_there && request.query_string() != MOVED
+        .is_some_and(|(host, console_host)| host.eq_ignore_ascii_case(console_host));
+    let was_redirected = request.query_string() == REDIRECTED_QUERY;
+    !is_at_console && !was_redirected
 }
 
 /// Finishes the sign-in that this browser has begun, and returns the key of its session.
@@ -167,9 +170,9 @@ pub(crate) async fn finish_sign_in(
         .finish_sign_in(cookie, &query.state, &query.code, query.iss.as_deref())
         .await?;
     audit_issue(&request, &key.id, &person);
-    let removal = format!("{name}=; {scope}; Max-Age=0");
+    let expired_cookie = format!("{name}=; {scope}; Max-Age=0");
     Ok(HttpResponse::Ok()
-        .insert_header((header::SET_COOKIE, removal))
+        .insert_header((header::SET_COOKIE, expired_cookie))
         .insert_header(NO_STORE)
         .json(SessionResponse {
             id: format!("{}/{}", key.id, key.token),
@@ -200,8 +203,9 @@ fn check_sign_in_is_safe(
     Ok(())
 }
 
-/// Returns the name and the scope of the cookie that ties a sign-in to its browser. With HTTPS, its
-/// prefix keeps a site under a sibling name from planting one.
+/// Returns the name of the cookie that ties a sign-in to its browser, and the attributes that say
+/// where it is sent. With HTTPS, the prefix `__Host-` keeps a site under a sibling name from
+/// planting such a cookie.
 fn cookie_name_and_scope(request: &HttpRequest, service: &Service) -> (&'static str, &'static str) {
     if base_url_of(request, &service.settings).starts_with("https") {
         ("__Host-sign-in", "Path=/; Secure")

@@ -137,7 +137,8 @@ pub(crate) async fn remove_from(
     blob: BlobId,
 ) -> Result<HttpResponse, Error> {
     let author = principal(request);
-    let options = upload::write_options(service, request, None)?;
+    let copies = None;
+    let options = upload::write_options(service, request, copies)?;
     let began = service.now();
     let written = match place {
         Some((bucket, _key)) => {
@@ -151,6 +152,8 @@ pub(crate) async fn remove_from(
 
     let mut response = HttpResponse::NoContent();
     response.insert_header(("Version", written.version.to_string()));
+    // If the client asks for it, and the delete has moved a file to the trash, say how to find it
+    // there.
     if has_parameter(request, "undo")
         && written.replaced
         && let Some(path) = service.path_in_trash(blob, place)?
@@ -159,6 +162,7 @@ pub(crate) async fn remove_from(
         let since = rfc3339(service.time_of_removal(blob, written.version, began)?);
         response.insert_header((UNDO, format!("path={path}&since={since}")));
     }
+    // The client wants to wait until the other live nodes show the delete too.
     if has_parameter(request, "visible") {
         service.blobs.make_visible(blob).await;
     }

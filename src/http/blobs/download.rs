@@ -512,17 +512,21 @@ impl Download<'_> {
         }
     }
 
-    /// Lets the response with the whole content of `found` be prepared, if that is in memory.
+    /// Offers the response with the whole content of `found` as a prepared response for later
+    /// requests, and names the records whose change makes it outdated. Only content that was at
+    /// this node before the request, and is in memory, is offered.
     fn offer_for_reuse(&self, found: &Found, opened: &Opened) {
         let Self {
             request, service, ..
         } = *self;
         reuse::depend_on(request, || found.blob);
         if let Some(object) = found.payload.object() {
-            // The access to another owner's objects also depends on that owner's membership.
+            // The access to another owner's object also depends on that owner's membership, which a
+            // prepared response does not check. So it is not offered.
             if service.is_foreign_object(found.blob) {
                 return;
             }
+            // The record of the empty key has the settings of the bucket.
             reuse::depend_on(request, || service.buckets.id(&object.bucket, ""));
         }
         reuse::offer(request, || {
@@ -565,8 +569,11 @@ impl BodySource for PreparedFile {
         self.0.read()
     }
 
+    /// Counts the download, and replaces the timing of the request from which the response was
+    /// prepared.
     fn on_sent(&self, headers: &mut HeaderMap) {
-        self.0.count_download();
+        let Self(file) = self;
+        file.count_download();
         if let Some(timing) = headers.get_mut(headers::SERVER_TIMING) {
             *timing = const { HeaderValue::from_static("prepared;dur=0") };
         }

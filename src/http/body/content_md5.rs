@@ -55,7 +55,7 @@ pub(crate) fn expected(headers: &HeaderMap) -> Result<Option<[u8; 16]>, Error> {
 }
 
 /// Passes on the chunks of a body, and adds an error at the end if they do not have the `expected`
-/// digest.
+/// MD5 digest. Without an expected digest, nothing is checked. The hashing runs as one of `stages`.
 pub(crate) fn verified<E: From<PayloadError>>(
     mut chunks: impl Stream<Item = Result<Bytes, E>> + Unpin,
     expected: Option<[u8; 16]>,
@@ -66,7 +66,7 @@ pub(crate) fn verified<E: From<PayloadError>>(
     let mut has_ended = false;
     stream::poll_fn(move |context| {
         let Some(hasher) = &mut stage else {
-            // A stream must not be polled again after its end.
+            // There is nothing to check. But `chunks` must not be polled again after its end.
             if has_ended {
                 return Poll::Ready(None);
             }

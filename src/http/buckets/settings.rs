@@ -105,6 +105,7 @@ pub(crate) async fn edit_settings(
     let apply = |config: &mut BucketConfig| {
         let was_eventual = config.is_eventual;
         edit.apply(&name, &owner, config)?;
+        // A guest's bucket cannot become strong.
         let becomes_strong = was_eventual && !config.is_eventual;
         check_consistency(&service, becomes_strong.then_some(Consistency::Strong))
     };

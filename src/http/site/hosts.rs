@@ -161,19 +161,26 @@ impl Files for SiteBucket<'_> {
     async fn plain(&self, checks: &mut Checks<'_>) -> Result<HttpResponse, Rejection> {
         let result = match self.route_plain(checks).await {
             Ok(routed) => {
-                // A shared link, or the id of a version, may lead to this file without a route.
-                let own = &routed.path.key;
-                if routed.route == Route::NotFound && !is_folder(own) {
+                // Only a release has passwords of its own, and this site has no releases.
+                let release_passwords = &[];
+                // Even without a route, the requested file may be sent: through a shared link, or
+                // by the id of a version. So its guards are checked too.
+                let requested = &routed.path.key;
+                if routed.route == Route::NotFound && !is_folder(requested) {
+                    let route = Route::File(requested.clone());
                     checks
-                        .check_file(own, &Route::File(own.clone()), &[])
+                        .check_file(requested, &route, release_passwords)
                         .await?;
                 }
-                if let Some(key) = self.file_of(&routed) {
-                    checks.check_file(&key, &routed.route, &[]).await?;
+                if let Some(key) = self.file_to_send(&routed) {
+                    checks
+                        .check_file(&key, &routed.route, release_passwords)
+                        .await?;
                 }
                 self.send_plain(&routed).await
             }
-            // The visitor has passed the guards, so answer 403 instead of asking for a key.
+            // The file is private, although the visitor has passed the site's guards. Asking for an
+            // access key would make no sense to a visitor, so answer 403.
             Err(Error::Denied(Denial::NoKey)) if checks.is_restricted() => {
                 let why = "This file is private, and no rule of the site opens it.";
                 return Err(Problem::new(StatusCode::FORBIDDEN, "private-file", why).into());
@@ -240,7 +247,7 @@ impl SiteBucket<'_> {
 
         let (rules, route) = if auth::carried_link(request).is_some() {
             // No rules apply, because a redirect or a header could pass the link on to another
-            // server.
+            // server. With `NotFound`, the usual handling of objects answers, and honours the link.
             (Arc::default(), Route::NotFound)
         } else {
             self.find_route(&path).await?
@@ -249,6 +256,7 @@ impl SiteBucket<'_> {
             Route::File(key) | Route::Rewrite(key, _) => path.with_key(key.clone()),
             Route::Redirect(..) | Route::Proxy(_) | Route::NotFound => path.clone(),
         };
+        // Authorize the file that is sent, which a rewrite may have changed.
         auth::check_fresh(request, Action::GetObject, target.resource()).await?;
         let rule_error = with_asked(request, &name.host, |asked| {
             rules.redirects.error_for(asked, &route).cloned()
@@ -277,7 +285,10 @@ impl SiteBucket<'_> {
         if checks.opens_private_file() || checks.has_password() {
             auth::admit_visitor(request, service)?;
             let visitor = if checks.opens_private_file() {
-                Principal::reader_of(Shared::Blob(path.id()), None)
+                // The visitor gets the rights of a link to this one object, which nobody has
+                // created.
+                let creator = None;
+                Principal::reader_of(Shared::Blob(path.id()), creator)
             } else {
                 service.anonymous()
             };
@@ -286,7 +297,9 @@ impl SiteBucket<'_> {
             request.extensions_mut().insert(visitor);
             request.extensions_mut().insert(path.clone());
         } else {
-            auth::admit(request, service, Some(path.clone()), None).await?;
+            // The path of a site names an object, and never a blob by its GUID.
+            let blob = None;
+            auth::admit(request, service, Some(path.clone()), blob).await?;
         }
         // An open node (one without access keys) treats every client as fully authorized. But a
         // site's visitors need reads only as fresh as those of anonymous clients.
@@ -297,8 +310,10 @@ impl SiteBucket<'_> {
         Ok(())
     }
 
-    /// Returns the key of the file to which the route leads, or of the page for a missing one.
-    fn file_of(&self, routed: &Routed) -> Option<String> {
+    /// Returns the key of the file that will be sent: the one to which the route leads, or
+    /// `404.html` if there is no route and the client may read that page. Returns `None` if neither
+    /// is sent.
+    fn file_to_send(&self, routed: &Routed) -> Option<String> {
         match &routed.route {
             Route::File(key) | Route::Rewrite(key, _) => Some(key.clone()),
             Route::Redirect(..) | Route::Proxy(_) => None,

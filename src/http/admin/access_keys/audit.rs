@@ -106,7 +106,8 @@ fn parse_time(service: &Service, text: Option<String>) -> Result<Option<WallTime
     let Some(text) = text else {
         return Ok(None);
     };
-    if let Some(time) = parse_rfc3339(&text).or(parse_rfc3339(&format!("{text}T00:00:00Z"))) {
+    let start_of_day = format!("{text}T00:00:00Z");
+    if let Some(time) = parse_rfc3339(&text).or(parse_rfc3339(&start_of_day)) {
         return Ok(Some(time));
     }
     let Ok(Span(period)) = text.parse() else {
