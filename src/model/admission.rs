@@ -241,8 +241,9 @@ impl Admission {
         self.terms.key.has_signed(&acceptance, self.accepted)
     }
 
-    /// Returns the invitation that a new node relies on: that of its owner if it is a guest's first
-    /// node, and otherwise its own.
+    /// Returns the terms of the invitation through which a new node enters the network. For the
+    /// first node of a guest, that is the invitation of the guest itself, in the charter. For any
+    /// other node, it is the node's own.
     pub fn invitation(&self, is_first_node: bool) -> Terms {
         match &self.charter {
             Some(charter) if is_first_node => charter.terms,

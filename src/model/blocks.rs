@@ -124,6 +124,8 @@ impl Segment {
     pub fn is_compressed(&self) -> bool {
         match self.encryption {
             Some(encryption) => encryption.is_compressed,
+            // Without encryption, only compression makes the stored bytes differ from the plain
+            // ones.
             None => self.block != self.plain,
         }
     }
@@ -147,12 +149,14 @@ impl Segment {
     /// Compression may add at most a thousandth. Quotas count only plain bytes, so a block must not
     /// be able to hide much more.
     fn is_valid(&self) -> bool {
+        // A packed size must stay below the bit that is used as a flag.
         let packable_sizes = 1..CONTINUED;
         if !packable_sizes.contains(&self.plain.size) || !packable_sizes.contains(&self.block.size)
         {
             return false;
         }
         let size = self.decrypted_size();
+        // Not every stored size can result from encryption, so convert it back and compare.
         if self.encryption.is_some() && BlockEncryption::stored_size(size) != self.block.size {
             return false;
         }
@@ -163,7 +167,8 @@ impl Segment {
         }
     }
 
-    /// Returns how many entries this segment has in a packed list.
+    /// Returns how many entries this segment has in a packed list: one for the plain bytes, one for
+    /// the stored block if that differs, and one for the encryption if there is any.
     fn entry_count(&self) -> usize {
         if self.encryption.is_some() {
             3
@@ -174,12 +179,15 @@ impl Segment {
         }
     }
 
-    /// Appends this segment's entries to a packed list.
+    /// Appends this segment's entries to a packed list: the stored block unless it equals the plain
+    /// bytes, then the plain bytes, and then the encryption if there is any.
     fn pack(&self, bytes: &mut Vec<u8>) {
         if !self.is_plain() {
-            pack_entry(bytes, self.block, true);
+            let is_continued = true;
+            pack_entry(bytes, self.block, is_continued);
         }
-        pack_entry(bytes, self.plain, self.encryption.is_some());
+        let is_continued = self.encryption.is_some();
+        pack_entry(bytes, self.plain, is_continued);
         if let Some(encryption) = self.encryption {
             bytes.extend_from_slice(&encryption.key.0);
             bytes.extend_from_slice(&encryption.salt);
@@ -195,6 +203,7 @@ impl Segment {
         if !is_continued {
             return Some(segment);
         }
+        // The second entry is continued only if the block is encrypted.
         let (plain, is_encrypted) = unpack_entry(entries.split_off_first()?);
         segment.plain = plain;
         if is_encrypted {
@@ -314,7 +323,8 @@ fn pack_entry(bytes: &mut Vec<u8>, block: Block, is_continued: bool) {
     bytes.extend_from_slice(&(block.size | flag).to_be_bytes()[4..]);
 }
 
-/// Decodes what [`pack_entry`] has appended.
+/// Decodes what [`pack_entry`] has appended. Returns the block, and whether the next entry belongs
+/// to the same segment.
 fn unpack_entry(entry: &[u8; PACKED]) -> (Block, bool) {
     let [hash @ .., a, b, c, d] = *entry;
     let size = u64::from(u32::from_be_bytes([a, b, c, d]));

@@ -44,6 +44,7 @@ fn cipher(key: &[u8; 32]) -> LessSafeKey {
 /// marks the last chunk.
 fn nonce(index: u64, is_last: bool) -> Nonce {
     let mut bytes = [0; 12];
+    // The index has only eight bytes, so the first three of the counter stay zero.
     bytes[3..11].copy_from_slice(&index.to_be_bytes());
     bytes[11] = u8::from(is_last);
     Nonce::assume_unique_for_key(bytes)

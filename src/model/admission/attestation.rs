@@ -68,7 +68,8 @@ impl Attestation {
 
     /// Returns who has signed `digest`, or `None` if any signature is invalid.
     pub fn verify(&self, digest: ContentHash) -> Option<Signer> {
-        // These values are those of an open network. A chain replaces them.
+        // In an open network there is no chain, and the node's own key stands for both the
+        // network's and the owner's. With a chain, these values are replaced below.
         let mut signer = Signer {
             node: NodeId::from_public_key(&self.first.0),
             membership: None,
@@ -79,6 +80,7 @@ impl Attestation {
             present_key = chain.present_key(self.first)?;
             let owner_key = match &chain.admission.charter {
                 Some(charter) => charter.key,
+                // Only a guest has a charter. The founder's key is the network's.
                 None => chain.network.key,
             };
             signer.membership = Some((chain.network.id, chain.admission.owner()));
@@ -92,7 +94,8 @@ impl Attestation {
 }
 
 impl Chain {
-    /// Returns the present key of the node that began with `first`, if the chain is valid.
+    /// Returns the present key of the node whose first key was `first`. Returns `None` unless each
+    /// successor follows from the key before it, and the admission holds for these keys.
     fn present_key(&self, first: PublicKey) -> Option<PublicKey> {
         if self.successors.len() > MAX_SUCCESSORS {
             return None;

@@ -105,7 +105,8 @@ impl BucketConfig {
             acl,
             circumstances: None,
         };
-        decide(&query, &Requester::default()).allowed
+        let without_key = Requester::default();
+        decide(&query, &without_key).allowed
     }
 
     /// Returns whether everybody may read `object` if it is the current version of its key.

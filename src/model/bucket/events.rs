@@ -170,7 +170,9 @@ impl Writer {
 }
 
 impl EventHeaders {
-    /// Returns the headers of the object in `payload`, or `None` if an event has no room for them.
+    /// Returns the headers of the object in `payload`, as an event carries them: those of an
+    /// encrypted object stay encrypted. Returns `None` if these are too large for an event, or if a
+    /// plain payload is not an object.
     pub fn of(payload: &Payload) -> Option<Self> {
         let Some(fields) = payload.encrypted_fields() else {
             return Some(Self::without_thumbnail(payload.object()?.headers.clone()));
@@ -355,6 +357,7 @@ impl EventRule {
             let advice = dialect.advice();
             return Err(format!("The event {name:?} is not supported. {advice}"));
         }
+        // Matching a long text after a `*` is slow, so its length is limited.
         if dialect == Dialect::Minio
             && let Some((_, tail)) = self.key_pattern().split_once('*')
             && tail.len() > MAX_PATTERN_TAIL

@@ -77,7 +77,8 @@ impl BlockEncryption {
         size + size.div_ceil(CHUNK as u64) * TAG as u64
     }
 
-    /// Returns the chunks that hold the decrypted bytes in `range`, as a range of their block.
+    /// Returns the range of a stored block that must be read to decrypt the bytes in `range`. It
+    /// consists of whole chunks with their tags. `stored_size` is the size of that block.
     pub fn stored_range(range: &Range<u64>, stored_size: u64) -> Range<u64> {
         if range.is_empty() {
             return 0..0;
@@ -140,7 +141,8 @@ impl Keyring {
         Ok(BlockKey::new(key, self.owner(), &block.salt))
     }
 
-    /// Returns the hash and the size of the plain bytes in a segment of the record `blob`.
+    /// Returns the hash and the size of the plain bytes in a segment of the record `blob`. An
+    /// encrypted segment has that hash only in masked form, so this needs its key.
     pub fn plain_block(&self, blob: BlobId, segment: &Segment) -> Result<Block, KeyError> {
         let mut plain = segment.plain;
         if let Some(encryption) = &segment.encryption {
@@ -151,7 +153,8 @@ impl Keyring {
 }
 
 impl BlockEncryptor {
-    /// Takes the next bytes of the block, and returns the chunks that are complete.
+    /// Takes the next plain bytes of the block, and returns the encrypted chunks that are complete.
+    /// The rest waits for the next call, or for [`Self::last_chunk`].
     pub fn update(&mut self, mut bytes: &[u8]) -> Vec<u8> {
         let mut stored = take(&mut self.pending);
         // Chunks are encrypted in place in `stored`. The one at `chunk_start` is still plain.
@@ -161,7 +164,8 @@ impl BlockEncryptor {
             // A full chunk is sealed only when more bytes follow, which shows that it is not the
             // last.
             if stored.len() - chunk_start == CHUNK {
-                self.seal(&mut stored, chunk_start, false);
+                let is_last = false;
+                self.seal(&mut stored, chunk_start, is_last);
                 chunk_start = stored.len();
             }
             let room = CHUNK - (stored.len() - chunk_start);
@@ -173,16 +177,18 @@ impl BlockEncryptor {
         stored
     }
 
-    /// Returns the last chunk. There is none if the block is empty.
+    /// Encrypts the remaining bytes as the last chunk, and returns it. It is empty if the block is.
     pub fn last_chunk(&mut self) -> Vec<u8> {
         let mut stored = take(&mut self.pending);
         if !stored.is_empty() {
-            self.seal(&mut stored, 0, true);
+            let is_last = true;
+            self.seal(&mut stored, 0, is_last);
         }
         stored
     }
 
-    /// Describes the finished `block`, from which a client reads the bytes `plain`.
+    /// Returns the segment for the finished, encrypted `block`. `plain` describes the bytes that a
+    /// client reads from it; their hash is masked, because it would give them away.
     pub fn segment(&self, block: Block, plain: Block, is_compressed: bool) -> Segment {
         Segment {
             block,
@@ -198,7 +204,8 @@ impl BlockEncryptor {
         }
     }
 
-    /// Encrypts the chunk that begins at `start` and ends `stored`, and appends its tag.
+    /// Encrypts the bytes of `stored` from `start` on in place, as the next chunk, and appends its
+    /// tag.
     fn seal(&mut self, stored: &mut Vec<u8>, start: usize, is_last: bool) {
         let nonce = nonce(self.index, is_last);
         let tag = self
@@ -219,10 +226,11 @@ impl BlockDecryptor {
         plain.reserve(stored.len());
         let mut chunk_start = 0;
         while !stored.is_empty() {
+            // `open` advances `wanted.start`, so this is the chunk that is being received.
             let index = self.wanted.start / CHUNK as u64;
             let stored_rest = self.stored_size.saturating_sub(index * STORED_CHUNK as u64);
             let chunk_length = at_most(stored_rest, STORED_CHUNK);
-            // These bytes lie beyond the wanted range, or beyond the block.
+            // Fail if the caller passes bytes beyond the wanted range, or beyond the block.
             if self.is_done() || chunk_length == 0 {
                 return Err(KeyError::Mismatch);
             }
@@ -246,7 +254,9 @@ impl BlockDecryptor {
         self.wanted.is_empty()
     }
 
-    /// Decrypts a chunk, moves its wanted bytes to its beginning, and returns their number.
+    /// Decrypts a chunk in place, moves its wanted bytes to its beginning, and returns their
+    /// number. Removes them from `self.wanted`. Fails if the chunk was altered, or has no wanted
+    /// byte.
     fn open(&mut self, chunk: &mut [u8], index: u64, is_last: bool) -> Result<usize, KeyError> {
         let plain = self
             .key

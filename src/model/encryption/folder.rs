@@ -8,6 +8,10 @@ use crate::admission::NetworkSecret;
 
 const MAGIC: &[u8] = b"gossip-cdn encrypted\n";
 
+/// The field of a record is bound to that record as its place. A value in the data folder has no
+/// place, and is bound only to its name.
+const NO_PLACE: &[u8] = b"";
+
 /// The keys of a data folder, the current one first. A node without a secret in its settings has
 /// none, and its folder is plain.
 ///
@@ -39,22 +43,24 @@ impl FolderKeys {
         Some(DataKeyId(*id))
     }
 
-    /// Returns the bytes to store for the value `name`.
+    /// Returns the bytes to store for the value `name`: encrypted with the current key, or
+    /// unchanged if the node has no key.
     pub fn encrypt(&self, name: &str, plain: &[u8]) -> Vec<u8> {
         match self.current() {
-            Some(key) => [MAGIC, &key.encrypt_bytes(b"", name, plain)].concat(),
+            Some(key) => [MAGIC, &key.encrypt_bytes(NO_PLACE, name, plain)].concat(),
             None => plain.to_vec(),
         }
     }
 
-    /// Returns the value `name` that is stored as these bytes.
+    /// Returns the value `name` that is stored as these bytes. Bytes that are not encrypted are
+    /// returned unchanged. Fails if their key is not among these, or if they were altered.
     pub fn decrypt(&self, name: &str, stored: &[u8]) -> Result<Vec<u8>, KeyError> {
         let Some(id) = Self::key_of(stored) else {
             return Ok(stored.to_vec());
         };
         let key = self.0.iter().find(|key| key.id() == id);
         let key = key.ok_or(KeyError::Missing(id))?;
-        key.decrypt_bytes(b"", name, &stored[MAGIC.len()..])
+        key.decrypt_bytes(NO_PLACE, name, &stored[MAGIC.len()..])
     }
 
     /// Returns whether `stored` is in the form in which [`Self::encrypt`] would write it now.

@@ -96,8 +96,8 @@ impl DataKey {
         self.hasher(purpose, inputs).finalize().into()
     }
 
-    /// Returns BLAKE3 in the mode for deriving keys. It has hashed this key, and then each input
-    /// after its length.
+    /// Returns a BLAKE3 hasher that derives a key for `purpose` from this key and `inputs`. Each
+    /// input is preceded by its length, so that different lists never give the same bytes.
     pub(super) fn hasher(&self, purpose: &str, inputs: &[&[u8]]) -> blake3::Hasher {
         let mut hasher = blake3::Hasher::new_derive_key(purpose);
         hasher.update(&self.secret);
@@ -110,6 +110,7 @@ impl DataKey {
 }
 
 impl From<ContentHash> for DataKey {
+    /// Makes a key of 32 secret bytes. Its id is derived from them, and does not reveal them.
     fn from(ContentHash(secret): ContentHash) -> Self {
         let hash = blake3::derive_key("gossip-cdn 2027 id of a key", &secret);
         Self {
@@ -183,7 +184,8 @@ impl EarlierKeys {
         if self.0.contains(&entry) {
             return Ok(None);
         }
-        // The entries under other keys stay for the nodes that have only those.
+        // The new entry replaces any other under the current key. The entries under other keys stay
+        // for the nodes that have only those keys, unless they have grown too large.
         let mut entries = self.0.clone();
         entries.retain(|other| other.key() != entry.key());
         if json::size(&entries) > MAX_OTHER_BYTES {

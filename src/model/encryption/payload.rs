@@ -151,8 +151,9 @@ impl Details {
             PayloadKind::Blob(_) => {}
             PayloadKind::Object(object) => self.swap_with_object(Arc::make_mut(object)),
             PayloadKind::Part(part) => {
-                if let Some(part) = &mut Arc::make_mut(part).multipart {
-                    std::mem::swap(&mut self.digests_of_part, &mut part.digests);
+                // Only a part that a client has sent for a multipart upload has digests.
+                if let Some(client_part) = &mut Arc::make_mut(part).multipart {
+                    std::mem::swap(&mut self.digests_of_part, &mut client_part.digests);
                 }
             }
         }
@@ -172,7 +173,8 @@ impl Payload {
         self.encryption != PayloadEncryption::None
     }
 
-    /// Returns the encrypted digests and headers, unless they are in plain form.
+    /// Returns the encrypted digests and headers. Returns `None` if the file is not encrypted, or
+    /// if this payload has been decrypted.
     pub fn encrypted_fields(&self) -> Option<&EncryptedFields> {
         if let PayloadEncryption::Encrypted(fields) = &self.encryption {
             Some(fields)
@@ -181,21 +183,29 @@ impl Payload {
         }
     }
 
-    /// Checks that the record `blob` may have this payload as far as encryption goes: either all of
-    /// it is encrypted or nothing, and a common blob never is.
+    /// Checks that the record `blob` may store this payload, as far as encryption goes.
+    ///
+    /// A payload without encrypted fields has no encrypted blocks, except for one kind of part of
+    /// an unfinished upload. A payload with encrypted fields belongs to an owner, has only
+    /// encrypted blocks, has none of the hidden fields in plain form, and keeps to the limits on
+    /// their sizes. A decrypted payload is never stored.
     pub(crate) fn validate_encryption(&self, blob: BlobId) -> Result<(), ObjectError> {
         let segments = self.list.as_slice();
         let encrypted = segments.iter().filter(|one| one.encryption.is_some());
         let encrypted_size: u64 = encrypted.map(|segment| segment.plain.size).sum();
         let is_valid = match &self.encryption {
-            // A part that only keeps a block has no digests to hide.
             PayloadEncryption::None => {
-                encrypted_size == 0 || self.part().is_some_and(|part| part.multipart.is_none())
+                // A node writes a long upload as parts of its own, which hold the blocks until the
+                // rest arrives. Unlike a client's part of a multipart upload, such a part has no
+                // digests to hide, so only its blocks are encrypted.
+                let is_internal_part = self.part().is_some_and(|part| part.multipart.is_none());
+                encrypted_size == 0 || is_internal_part
             }
             PayloadEncryption::Encrypted(fields) => {
+                let has_no_plain_details = || Details::of(self) == Details::default();
                 blob.owner().is_some()
                     && encrypted_size == self.size
-                    && Details::of(self) == Details::default()
+                    && has_no_plain_details()
                     && fields.summary.plain_size() <= MAX_SUMMARY
                     && fields.details.plain_size() <= MAX_DETAILS
                     && fields.headers_size <= MAX_DETAILS as u64
@@ -244,7 +254,8 @@ impl Keyring {
         }
         let key = self.key_for(blob)?;
         let home = payload.home(blob);
-        // Without a SHA-256, the hash was made from the hidden hashes of the blocks.
+        // A payload without a SHA-256 has got its hash by joining the hashes of its blocks, which
+        // are masked. Join the plain hashes instead, so that the summary gets the real one.
         if payload.sha256.is_none() && !payload.list.is_empty() {
             let segments = payload.list.as_slice().iter();
             let blocks = segments.map(|segment| self.plain_block(blob, segment));
@@ -262,7 +273,8 @@ impl Keyring {
             has_blake3,
             etag: details.etag.take(),
         };
-        // The hash of an empty file is no secret, and names its only block.
+        // Replace the hash by a keyed one. Only an empty file keeps its hash, which is no secret,
+        // and names its only block.
         if !payload.list.is_empty() {
             payload.hash = key.keyed_content_hash(home, payload.hash);
         }
@@ -285,11 +297,13 @@ impl Keyring {
         let home = stored.home(blob);
         let summary = self.decrypt(home, &fields.summary)?;
         let mut details = self.decrypt(home, &fields.details)?;
+        // Fail now, rather than in the middle of a download, if the key of a block is missing.
         for segment in stored.list.as_slice() {
             if let Some(encryption) = segment.encryption {
                 self.find(blob, encryption.key)?;
             }
         }
+        // The entity tag is stored in the summary, but returns to the payload with the details.
         details.etag = summary.etag;
         details.swap_with(&mut payload);
         payload.hash = summary.hash;
@@ -297,7 +311,8 @@ impl Keyring {
         Ok(payload)
     }
 
-    /// Hides the headers of a new multipart upload, which marks it as encrypted.
+    /// Moves the headers of a new multipart upload into `upload.encrypted`. That this field is set
+    /// also marks the upload as encrypted.
     pub fn encrypt_upload(&self, upload: &mut Upload) -> Result<(), KeyError> {
         let blob = upload.id.record(self.owner());
         let key = self.key_for(blob)?;
@@ -322,7 +337,9 @@ impl Keyring {
         for tag in take(tags) {
             for key in self.keys() {
                 tags.push(match &tag {
-                    Tag::Content(half) => Tag::Content(key.keyed(blob, "hash", half).tag()),
+                    Tag::Content(hash_prefix) => {
+                        Tag::Content(key.keyed(blob, "hash", hash_prefix).tag())
+                    }
                     Tag::S3(text) => {
                         let keyed = key.keyed(blob, "entity tag", text.as_bytes());
                         Tag::S3(text_of_keyed_tag(keyed))
