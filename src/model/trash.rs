@@ -78,9 +78,10 @@ pub enum TrashHold {
 }
 
 impl TrashId {
-    /// Returns the id of the upload that `version` has.
+    /// Returns the id of the upload from which `version` stems.
     pub fn of(version: &Version) -> Self {
         let hash = version.content.payload().map(|payload| payload.hash.0);
+        // A version without bytes gets zeros in place of a hash.
         let [a, b, c, d, ..] = hash.unwrap_or_default();
         Self {
             written: version.written(),
@@ -124,6 +125,7 @@ impl EntryName {
     pub fn of(blob: BlobId, version: &Version) -> Self {
         let (bucket, key) = match version.content.place() {
             Some((bucket, key)) => (bucket.to_owned(), key.to_owned()),
+            // A blob outside buckets is named by its GUID.
             None => (String::new(), blob.to_string()),
         };
         let id = Reverse(TrashId::of(version));
@@ -148,7 +150,8 @@ impl TrashEntry {
     }
 
     /// Adds what another node knows of the same upload. A node that was away may have missed
-    /// writes, so the earliest known removal and the latest metadata count.
+    /// writes, so the earliest known removal and the latest metadata count. The version counts as
+    /// public only if both nodes say so.
     pub fn merge(&mut self, other: Self) {
         self.removed = self.removed.into_iter().chain(other.removed).min();
         self.was_public &= other.was_public;
@@ -163,6 +166,7 @@ impl TrashEntry {
     /// version does not count as public either, because the file may have been made private.
     pub fn learn_from_later(&mut self, later: &Self) {
         self.was_public &= later.was_public;
+        // In a bucket with versioning, a later upload archives this version instead of removing it.
         let keeps_versions = later.version.archive.is_some();
         if !keeps_versions && later.version.dominates(&self.version) {
             let replaced = later.version.written().wall();
@@ -186,10 +190,13 @@ pub fn is_clients_file(
     !is_of_release && !is_log
 }
 
-/// Returns when `version` entered its record. An edit, an import and a version that becomes current
-/// again have the date of an earlier upload, so their stamp counts instead.
+/// Returns when `version` entered its record. For a fresh upload that is its date. An edit, an
+/// import and a version that becomes current again have the date of an earlier upload, so their
+/// stamp counts instead.
 pub fn write_time(version: &Version) -> WallTime {
-    if version.written() == version.stamp && version.content.imported().is_none() {
+    let is_fresh_upload =
+        version.written() == version.stamp && version.content.imported().is_none();
+    if is_fresh_upload {
         version.date().time
     } else {
         version.stamp.wall()

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ring::aead::{Aad, LessSafeKey};
+use ring::aead::{Aad, LessSafeKey, Nonce};
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -24,6 +24,13 @@ use crate::record::json;
 
 /// The bytes before the ciphertext: the id of the data key, and the salt.
 const HEAD: usize = 32;
+
+/// Returns the nonce of every value, which is that of a stream's first and last chunk. It can be
+/// constant because each salt gives another key.
+fn constant_nonce() -> Nonce {
+    let is_last = true;
+    nonce(0, is_last)
+}
 
 /// A type whose values records have in encrypted form.
 pub trait SecretField: Serialize + DeserializeOwned {
@@ -50,7 +57,8 @@ pub enum Confidential<T> {
 }
 
 impl DataKey {
-    /// Encrypts the field `name` of `place`. Equal arguments give equal results.
+    /// Encrypts `plain` as the field `name` of `place`, which identifies what has that field, such
+    /// as a record. Equal arguments give equal results.
     pub fn encrypt_bytes(&self, place: &[u8], name: &str, plain: &[u8]) -> Vec<u8> {
         let inputs = [place, name.as_bytes(), plain];
         let salt = ContentHash(self.keyed_hash("gossip-cdn 2027 salt of a value", &inputs)).tag();
@@ -60,13 +68,14 @@ impl DataKey {
         bytes.extend_from_slice(plain);
         let tag = self
             .cipher_of_value(place, name, &salt)
-            .seal_in_place_separate_tag(nonce(0, true), Aad::empty(), &mut bytes[HEAD..])
+            .seal_in_place_separate_tag(constant_nonce(), Aad::empty(), &mut bytes[HEAD..])
             .expect("a value is far below the limit of AES-GCM");
         bytes.extend_from_slice(tag.as_ref());
         bytes
     }
 
-    /// Decrypts what [`Self::encrypt_bytes`] has returned for the same `place` and `name`.
+    /// Decrypts what [`Self::encrypt_bytes`] has returned for the same `place` and `name`. Fails
+    /// with [`KeyError::Missing`] if the bytes name another data key.
     pub fn decrypt_bytes(
         &self,
         place: &[u8],
@@ -81,7 +90,7 @@ impl DataKey {
         let mut bytes = ciphertext.to_vec();
         let plain = self
             .cipher_of_value(place, name, salt)
-            .open_in_place(nonce(0, true), Aad::empty(), &mut bytes)
+            .open_in_place(constant_nonce(), Aad::empty(), &mut bytes)
             .map_err(|_| KeyError::Mismatch)?;
         let length = plain.len();
         bytes.truncate(length);

@@ -34,8 +34,10 @@ impl SecretField for Authors {
 }
 
 impl Author {
-    /// Creates an author. A name that exceeds [`MAX_AUTHOR`] is truncated. If `by` is an issued
-    /// key, `issuer` is who has issued it.
+    /// Creates the author with the name `by`, which is truncated to [`MAX_AUTHOR`].
+    ///
+    /// If `by` is an issued key, `issuer` is the author of that key. The result then remembers the
+    /// first issuers in that chain, as hashes of their names.
     pub fn new(mut by: String, at: WallTime, issuer: Option<&Self>) -> Self {
         let mut issuers = Vec::new();
         if let Some(issuer) = issuer {

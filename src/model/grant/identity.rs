@@ -137,19 +137,23 @@ impl Identities {
     /// Merges two concurrent versions into one that allows no more than either.
     fn restricted_by(mut self, other: &Self) -> Self {
         for (name, theirs) in &other.policies {
+            // A policy that only one version has stays as it is.
             let ours = self.policies.get(name).unwrap_or(theirs);
+            // If no statement remains, the name stays with an empty policy.
             let stricter = Policy::stricter(Some(ours), Some(theirs)).unwrap_or_default();
             self.policies.insert(name.clone(), stricter);
         }
-        // A role that differs may be one that denies, so all roles of its provider are removed.
-        let mut disputed = Vec::new();
+        // A role on which the versions differ may be one that denies, so removing only that role
+        // could give somebody a right. All roles of its provider are removed instead.
+        let mut disputed_providers = Vec::new();
         for (name, role) in self.roles.iter().chain(&other.roles) {
             if self.roles.get(name) != other.roles.get(name) {
-                disputed.push(role.provider.clone());
+                disputed_providers.push(role.provider.clone());
             }
         }
         self.roles
-            .retain(|_, role| !disputed.contains(&role.provider));
+            .retain(|_, role| !disputed_providers.contains(&role.provider));
+        // A provider stays only if both versions have it with the same settings.
         self.providers
             .retain(|name, provider| other.providers.get(name) == Some(provider));
         self
@@ -183,6 +187,7 @@ impl Identities {
         &'a self,
         subject: &'a Subject,
     ) -> impl Iterator<Item = (&'a String, &'a Role)> {
+        // The name is `PROVIDER:SUBJECT`.
         let provider = subject.name.split_once(':').map(|(provider, _)| provider);
         let may_hold = |(name, value): (&String, &String)| {
             let claim = subject.claims.get(name);
@@ -204,7 +209,9 @@ impl Role {
         names.any(|name| !COMMON_CLAIMS.contains(&name.as_str()))
     }
 
-    /// Returns whether a user of `provider` with these claims gets the role.
+    /// Returns whether a user of `provider` with these `claims` gets the role: the user must have
+    /// every claim that the role requires. A role that requires no distinguishing claim admits
+    /// nobody.
     pub fn admits(&self, provider: &str, claims: &Claims) -> bool {
         let holds = |(name, value): (&String, &String)| {
             claims.get(name).is_some_and(|claim| claim.has(value))

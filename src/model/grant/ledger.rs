@@ -421,7 +421,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Adds the `successor` of the key `id`, which then expires at `until`.
+    /// Issues `successor` to replace the key `id`, and makes that old key expire at `until`. A key
+    /// can be rotated only once.
     fn rotate(
         &mut self,
         id: KeyId,
@@ -439,7 +440,8 @@ impl Ledger {
         });
         // This can fail, so the old key is changed only afterwards.
         self.issue(successor, now)?;
-        // A chosen secret that was replaced must not be chosen again.
+        // A key with a chosen id also has a secret that a person chose. Remember that secret, so
+        // that it cannot be chosen again.
         if entry.key.chosen_id.is_some() {
             self.ended_secrets
                 .insert(secret_hash(&entry.key.secret), now);

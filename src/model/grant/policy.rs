@@ -190,7 +190,7 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Builds a policy that has no document.
+    /// Builds a policy from statements that were not parsed from JSON. Its text is empty.
     pub(crate) fn of_statements(statements: Vec<Statement>) -> Self {
         Self {
             text: Arc::default(),
@@ -216,6 +216,7 @@ impl Policy {
                 statements: document::parse(text)?.into(),
                 text: text.into(),
             };
+            // A full cache starts afresh.
             if parsed.bytes > MAX_CACHED {
                 *parsed = Parsed::default();
             }
@@ -290,7 +291,7 @@ impl Policy {
     }
 
     /// Returns where this policy may allow `requester` something. For each resource of an `Allow`,
-    /// that is the text before its first wildcard, and whether it has a wildcard.
+    /// the result has the text before its first wildcard, and whether it has a wildcard.
     pub fn places(&self, requester: &Requester<'_>) -> Vec<(String, bool)> {
         let mut places = Vec::new();
         for statement in self.statements() {
@@ -298,7 +299,9 @@ impl Policy {
                 continue;
             }
             if statement.excludes_resources {
-                places.push((String::new(), true));
+                // A `NotResource` may allow something anywhere, like the resource `*`.
+                let has_wildcard = true;
+                places.push((String::new(), has_wildcard));
             } else {
                 let patterns = statement.resources.iter();
                 places.extend(patterns.map(|pattern| pattern.beginning(requester)));
@@ -307,8 +310,8 @@ impl Policy {
         places
     }
 
-    /// Returns the prefixes of the keys in `bucket` that this policy lets everybody read, by a
-    /// resource such as `BUCKET/img/*`.
+    /// Returns the prefixes of the keys in `bucket` for which this policy has an `Allow` of reads
+    /// by everybody, with a resource such as `BUCKET/img/*`. `Deny` statements are not considered.
     pub(crate) fn public_prefixes(&self, bucket: &str) -> Vec<String> {
         let anybody = Requester::default();
         let root = format!("{bucket}/");
@@ -318,6 +321,7 @@ impl Policy {
                 continue;
             }
             if statement.excludes_resources {
+                // A `NotResource` counts as the whole bucket, whatever it leaves out.
                 prefixes.push(String::new());
                 continue;
             }
@@ -325,6 +329,7 @@ impl Policy {
                 // The text before the first wildcard is only a candidate. It is a public prefix if
                 // the pattern matches every key that begins with it.
                 let (beginning, _) = pattern.beginning(&anybody);
+                // A wildcard in the bucket's name leaves the empty prefix as the candidate.
                 let prefix = beginning.strip_prefix(&root).unwrap_or_default();
                 let matching = Matching::new(&anybody);
                 if pattern.covers(&format!("{root}{prefix}"), &matching) == Truth::Yes {
@@ -344,7 +349,7 @@ impl Policy {
     }
 
     /// Merges two concurrent settings into one that allows no more than either. If they differ,
-    /// only their `Deny` statements remain.
+    /// only their `Deny` statements remain. `None` means no policy, also as the result.
     pub fn stricter(ours: Option<&Self>, theirs: Option<&Self>) -> Option<Self> {
         if ours == theirs {
             return ours.cloned();
@@ -357,7 +362,8 @@ impl Policy {
         })
     }
 
-    /// Builds a policy of the statements that `keep` accepts; `None` if there are none.
+    /// Builds one policy of those statements of `policies` that `keep` accepts, without duplicates.
+    /// Returns `None` if there are none.
     fn select<'a>(
         policies: impl Iterator<Item = &'a Self>,
         keep: impl Fn(&Statement) -> bool,

@@ -246,22 +246,26 @@ impl Permission {
 
         let objects = place.pattern(&[Piece::Text(format!("/{}", place.prefix())), Piece::AnyText]);
         let prefix_condition = vec![Condition::on_prefix(place.prefix())];
+        let is_whole_bucket = place.keys.is_empty();
+        // The third kind of place, a folder, ends in a slash.
+        let is_key_pattern = place.keys.ends_with('*');
         let on_object = |action: Action| action.kind() == ActionKind::Object;
         let on_bucket = |action: Action| {
             // Some clients create their bucket before every upload into their folder.
-            let may_create = action == Action::CreateBucket && !place.keys.ends_with('*');
-            action.kind() == ActionKind::Bucket && (place.keys.is_empty() || may_create)
+            let may_create = action == Action::CreateBucket && !is_key_pattern;
+            action.kind() == ActionKind::Bucket && (is_whole_bucket || may_create)
         };
         let on_listing = |action: Action| {
             // A key that only writes objects, like MinIO's `writeonly`, must not see what others
             // upload.
-            let may_see = !place.keys.ends_with('*') || self.includes(Right::List);
+            let may_see = !is_key_pattern || self.includes(Right::List);
             action.kind() == ActionKind::Listing && may_see
         };
+        let bucket = place.pattern(&[]);
         vec![
             allow(&on_object, objects, Vec::new()),
-            allow(&on_listing, place.pattern(&[]), prefix_condition),
-            allow(&on_bucket, place.pattern(&[]), Vec::new()),
+            allow(&on_listing, bucket.clone(), prefix_condition),
+            allow(&on_bucket, bucket, Vec::new()),
         ]
     }
 }
@@ -332,6 +336,8 @@ impl From<KeyScope> for Vec<String> {
 impl TryFrom<Vec<String>> for KeyScope {
     type Error = NameError;
 
+    /// Parses entries that are `policy:NAME`, `limit:NAME` or a permission. Fails if they are too
+    /// many or too long.
     fn try_from(entries: Vec<String>) -> Result<Self, NameError> {
         let mut scope = Self::default();
         for entry in &entries {

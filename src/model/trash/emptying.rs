@@ -34,9 +34,9 @@ impl Emptying {
     /// have removed the version before the emptying, so the answer is true in that case too.
     pub fn may_follow(&self, entry: &TrashEntry, learned: WallTime) -> bool {
         let was_removed = entry.time() <= self.time;
-        let may_have_been_removed =
-            entry.version.date().time <= self.time && entry.time() <= learned;
-        was_removed || may_have_been_removed
+        let existed = entry.version.date().time <= self.time;
+        let was_removed_before_learning = entry.time() <= learned;
+        was_removed || (existed && was_removed_before_learning)
     }
 
     /// Returns whether this emptying removes every entry that `other` removes.

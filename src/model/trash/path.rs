@@ -62,7 +62,7 @@ impl TrashPath {
     }
 
     /// Returns the part of `key` that follows this folder. If the path is that key itself, returns
-    /// its last segment.
+    /// its last segment. If the path is not a folder that contains `key`, returns all of `key`.
     pub fn relative<'key>(&self, key: &'key str) -> &'key str {
         let Self::Objects { path, .. } = self else {
             return key;

@@ -42,6 +42,7 @@ impl fmt::Display for TrashPeriod {
                 return write!(f, "{}{unit}", self.0 / seconds);
             }
         }
+        // Every period but zero is a whole number of minutes, and was written above.
         f.write_str("off")
     }
 }

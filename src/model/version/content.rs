@@ -275,7 +275,8 @@ impl Content {
     }
 }
 
-/// Returns the entity tag of a file that has `hash`, and perhaps the `etag` of an S3 upload.
+/// Returns the `etag` of an S3 upload if the file has one, and otherwise `b3-` and the beginning of
+/// its `hash`.
 pub(crate) fn entity_tag_of(etag: Option<&str>, hash: ContentHash) -> String {
     match etag {
         Some(etag) => etag.to_owned(),
@@ -325,7 +326,7 @@ impl Payload {
 
     /// Returns the entity tag for both APIs, without the quotation marks. It is the tag from an S3
     /// client's upload, or else `b3-` and the beginning of the hash. The hyphen shows clients that
-    /// this is not an MD5.
+    /// this is not an MD5. For an encrypted file, returns a keyed hash of the tag instead.
     pub fn entity_tag(&self) -> String {
         if let Some(fields) = self.encrypted_fields() {
             return fields.keyed_tag();

@@ -83,9 +83,11 @@ pub enum JwtError {
 }
 
 impl<'a> Jwt<'a> {
-    /// Parses the compact form.
+    /// Parses `HEADER.PAYLOAD.SIGNATURE`, without verifying it. Refuses an unsupported algorithm,
+    /// and a header with `crit`, which lists extensions that a verifier must understand.
     pub fn parse(text: &'a str) -> Result<Self, JwtError> {
         let jwt = Self::from_compact(text).ok_or(JwtError::Malformed)?;
+        // `Ed25519` is a newer name for EdDSA with that curve.
         let is_supported = ["RS256", "ES256", "EdDSA", "Ed25519"].contains(&&*jwt.header.alg);
         if !is_supported || jwt.header.crit.is_some() {
             return Err(JwtError::Algorithm);
@@ -115,7 +117,8 @@ impl<'a> Jwt<'a> {
             && audiences.iter().any(|own| own == audience)
     }
 
-    /// Verifies the token, and returns its payload.
+    /// Returns the payload if one of `keys` has signed the token, `issuer` has made it for
+    /// `audience`, it names a subject, and it is valid at `now`.
     pub fn verify(
         &self,
         keys: &KeySet,
@@ -133,6 +136,7 @@ impl<'a> Jwt<'a> {
 
         let subject = self.payload.get("sub").and_then(Value::as_str);
         let expiry = self.payload.get("exp").and_then(Value::as_f64);
+        // `nbf` ("not before") is optional, but must be a number if it is present.
         let start = self.payload.get("nbf").map_or(Some(0.0), Value::as_f64);
         if subject.is_none_or(str::is_empty) {
             return Err(JwtError::Malformed);
@@ -140,11 +144,11 @@ impl<'a> Jwt<'a> {
         let (Some(expiry), Some(start)) = (expiry, start) else {
             return Err(JwtError::Malformed);
         };
-        let now = now.0 as f64 / 1000.0;
-        if now >= expiry {
+        let now_seconds = now.0 as f64 / 1000.0;
+        if now_seconds >= expiry {
             return Err(JwtError::Expired);
         }
-        if now + LEEWAY_SECONDS < start {
+        if now_seconds + LEEWAY_SECONDS < start {
             return Err(JwtError::Early);
         }
         Ok(&self.payload)
@@ -157,7 +161,8 @@ impl<'a> Jwt<'a> {
         is_for_signatures && (self.header.kid.is_none() || self.header.kid == key.kid)
     }
 
-    /// Returns whether `key` has signed the token; `None` if it does not fit the algorithm.
+    /// Returns whether `key` has signed the token; `None` if the key is malformed, or does not fit
+    /// the token's algorithm.
     fn is_signed_by(&self, key: &Jwk) -> Option<bool> {
         let message = self.signed.as_bytes();
         let result = match (&*self.header.alg, &*key.kty, &*key.crv) {
@@ -195,8 +200,8 @@ impl KeySet {
 
 /// Returns the claims in the payload of a token, or in a response of UserInfo.
 ///
-/// A claim in an object is named by its path, such as `realm_access.roles`. An address that the
-/// provider has not verified is left out, because its owner may be somebody else.
+/// A claim in an object is named by its path, such as `realm_access.roles`. The claim `email` is
+/// left out unless the provider has verified it, because that address may be somebody else's.
 pub fn claims_of(payload: &Map<String, Value>) -> Claims {
     let mut claims = Claims::new();
     add_claims(&mut claims, "", payload);
@@ -207,7 +212,8 @@ pub fn claims_of(payload: &Map<String, Value>) -> Claims {
     claims
 }
 
-/// Adds the members of a JSON object to `claims`, with `prefix` before their names.
+/// Adds the members of a JSON object to `claims`, with `prefix` before their names. Nested objects
+/// are flattened. Nulls are skipped, and so are lists and objects within a list.
 fn add_claims(claims: &mut Claims, prefix: &str, object: &Map<String, Value>) {
     let text_of = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),

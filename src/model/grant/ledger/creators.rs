@@ -96,8 +96,9 @@ impl Ledger {
         }
     }
 
-    /// Revokes the invitations of revoked keys. Then removes the revoked invitations and aliases,
-    /// and cuts both lists to their maximum lengths.
+    /// Revokes the invitations that revoked keys have created. Then removes all revoked invitations
+    /// and root aliases, and cuts both lists to their maximum lengths. The invitations that expire
+    /// last, and the newest aliases, stay.
     pub(super) fn trim_creators(&mut self) {
         for (id, invitation) in &self.invitations {
             if self.revoked.contains_key(&invitation.creator) {

@@ -193,8 +193,8 @@ const UNSUPPORTED: &str = "*AccessGrant* *AccessPoint* *AccountPublicAccessBlock
 pub struct ActionSet(u128);
 
 impl Action {
-    /// Returns whether this action is one of Gossip CDN's own.
-    fn is_own(self) -> bool {
+    /// Returns whether this action belongs to the service `gossip`, which AWS does not have.
+    fn is_of_gossip(self) -> bool {
         self.name().starts_with("gossip:")
     }
 
@@ -203,7 +203,9 @@ impl Action {
         self.right().is_reading() && !matches!(self, Self::Share | Self::AssumeRole)
     }
 
-    /// Returns whether a bucket can allow this action to a client without a key.
+    /// Returns whether a bucket can allow this action to a client without a key. These are the
+    /// actions that find the bucket, and that read, list, upload or delete its objects. None of
+    /// them concerns settings, ACLs, tags or locks.
     pub fn is_for_strangers(self) -> bool {
         matches!(
             self,
@@ -279,14 +281,14 @@ impl ActionSet {
         let named = Self::named_by(patterns)?;
         let allowed = if is_negated {
             let excluded = named.with_included();
-            Self::filter(|action| !action.is_own() && !excluded.contains(action))
+            Self::filter(|action| !action.is_of_gossip() && !excluded.contains(action))
         } else {
-            let mut own_patterns = patterns.to_vec();
-            own_patterns.retain(|pattern| pattern.to_ascii_lowercase().starts_with("gossip:"));
-            let own = Self::named_by(&own_patterns)?;
+            let mut gossip_patterns = patterns.to_vec();
+            gossip_patterns.retain(|pattern| pattern.to_ascii_lowercase().starts_with("gossip:"));
+            let named_explicitly = Self::named_by(&gossip_patterns)?;
             Self::filter(|action| {
-                if action.is_own() {
-                    own.contains(action)
+                if action.is_of_gossip() {
+                    named_explicitly.contains(action)
                 } else {
                     named.contains(action)
                 }
@@ -303,6 +305,7 @@ impl ActionSet {
             let spared = named.with_included();
             return Ok(Self::filter(|action| !spared.contains(action)));
         }
+        // A node cannot tell a special case from its general action, so it denies all of that.
         for (name, action) in SPECIAL_CASES {
             if patterns.iter().any(|pattern| matches(pattern, name)) {
                 named.insert(action);
@@ -313,13 +316,13 @@ impl ActionSet {
 
     /// Returns whether the set has an action of Gossip CDN's own that no action of S3 includes.
     pub(super) fn exceeds_s3(self) -> bool {
-        let of_s3 = Self::filter(|action| !action.is_own()).with_included();
+        let of_s3 = Self::filter(|action| !action.is_of_gossip()).with_included();
         let beyond_s3 = Self::filter(|action| self.contains(action) && !of_s3.contains(action));
         !beyond_s3.is_empty()
     }
 
-    /// Returns the actions that any of `patterns` matches. Fails if one of them means nothing here,
-    /// at AWS or at MinIO.
+    /// Returns the actions that any of `patterns` matches. A pattern may name an action that only
+    /// AWS or MinIO has, which adds nothing. Fails if a pattern names no known action at all.
     fn named_by(patterns: &[&str]) -> Result<Self, String> {
         let mut named = Self::default();
         for pattern in patterns {
@@ -352,7 +355,9 @@ fn is_foreign(pattern: &str) -> bool {
     if service != "s3" {
         return FOREIGN_SERVICES.contains(&service);
     }
-    let is_special_case = SPECIAL_CASES.iter().any(|case| matches(&pattern, case.0));
+    let is_special_case = SPECIAL_CASES
+        .iter()
+        .any(|(case, _)| matches(&pattern, case));
     let mut unsupported = UNSUPPORTED.split_whitespace();
     // Both texts may have wildcards, so each is tried as the pattern for the other.
     is_special_case || unsupported.any(|known| matches(known, name) || matches(name, known))

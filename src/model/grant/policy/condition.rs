@@ -170,11 +170,12 @@ impl Condition {
             key: parsed_key,
             test,
             is_negated,
+            // A missing fact equals no value, so a negated test holds for it.
             holds_if_missing: is_negated || has_if_exists,
         })
     }
 
-    /// Returns the condition that a list begins with `prefix`.
+    /// Returns the condition that the prefix of a listing (`s3:prefix`) begins with `prefix`.
     pub(crate) fn on_prefix(prefix: &str) -> Self {
         let pieces = vec![Piece::Text(prefix.to_owned()), Piece::AnyText];
         Self {
@@ -259,7 +260,9 @@ impl Key {
                     Fact::Missing
                 }
             },
+            // The remaining keys test circumstances, which a question about any request lacks.
             (_, None) => Fact::Unknown,
+            // After DNS rebinding, the address would be that of a stranger's victim.
             (Self::SourceIp, Some(known)) if known.may_be_rebound => Fact::Unknown,
             (Self::SourceIp, Some(known)) => Fact::One(known.address.to_string().into()),
             (Self::SecureTransport, Some(known)) => Fact::One(known.is_secure.to_string().into()),
@@ -277,23 +280,21 @@ impl Test {
     fn parse(operator: &str, values: &[String]) -> Result<Self, String> {
         use Ordering::{Equal, Greater, Less};
 
-        let patterns = |has_wildcards| -> Result<Vec<Pattern>, String> {
-            let parse = |value: &String| Pattern::of_value(value, has_wildcards);
-            values.iter().map(parse).collect()
-        };
+        // A test for numbers passes if the fact compares to a value with one of these orderings.
         let numbers = |orderings: &'static [Ordering]| {
             let numbers = parse_each(values, "a whole number", |value| value.parse().ok())?;
             Ok(Self::Number(orderings, numbers))
         };
         match operator {
-            "StringEquals" | "StringNotEquals" => patterns(false).map(Self::Like),
-            "StringLike" | "StringNotLike" => patterns(true).map(Self::Like),
+            "StringEquals" | "StringNotEquals" => parse_literals(values).map(Self::Like),
+            "StringLike" | "StringNotLike" => parse_patterns(values).map(Self::Like),
             "StringEqualsIgnoreCase" | "StringNotEqualsIgnoreCase" => {
-                patterns(false).map(Self::EqualsInAnyCase)
+                parse_literals(values).map(Self::EqualsInAnyCase)
             }
             "Bool" => {
+                // The values are only checked here. They are then compared as text.
                 parse_booleans(values)?;
-                patterns(false).map(Self::EqualsInAnyCase)
+                parse_literals(values).map(Self::EqualsInAnyCase)
             }
             "NumericEquals" | "NumericNotEquals" => numbers(&[Equal]),
             "NumericLessThan" => numbers(&[Less]),
@@ -335,6 +336,24 @@ impl Test {
     }
 }
 
+/// Parses `values` in which `*` and `?` are wildcards.
+fn parse_patterns(values: &[String]) -> Result<Vec<Pattern>, String> {
+    let has_wildcards = true;
+    values
+        .iter()
+        .map(|value| Pattern::of_value(value, has_wildcards))
+        .collect()
+}
+
+/// Parses `values` in which `*` and `?` are ordinary characters. They may still have variables.
+fn parse_literals(values: &[String]) -> Result<Vec<Pattern>, String> {
+    let has_wildcards = false;
+    values
+        .iter()
+        .map(|value| Pattern::of_value(value, has_wildcards))
+        .collect()
+}
+
 /// Parses all `values`, or says which of them is not what was `expected`.
 fn parse_each<T>(
     values: &[String],
@@ -351,6 +370,7 @@ fn parse_booleans(values: &[String]) -> Result<Vec<bool>, String> {
     })
 }
 
+/// Parses a range in CIDR notation, or a single address.
 fn parse_range(text: &str) -> Option<IpNet> {
     match text.parse::<IpAddr>() {
         Ok(address) => Some(address.to_canonical().into()),

@@ -116,8 +116,9 @@ struct Evaluation<'a, 'q> {
 }
 
 impl<'a> Target<'a> {
-    /// Returns the target of `action` on all that `bucket` has under `prefix`. Without a prefix,
-    /// [`Truth::Maybe`] then means that the action is allowed somewhere in the bucket.
+    /// Returns the target for asking about `action` on everything in `bucket` under `prefix`.
+    /// Without a prefix, the question is about the whole bucket, and the answer [`Truth::Maybe`]
+    /// means that the action is allowed somewhere in it.
     pub fn within(action: Action, bucket: &'a str, prefix: Option<&'a str>) -> Self {
         match action.kind() {
             ActionKind::Object => Self::Folder(bucket, prefix.unwrap_or_default()),
@@ -133,12 +134,13 @@ impl Requester<'_> {
         self.claims?.get(name)
     }
 
-    /// Returns whether `party` names this requester by its key or by a role. Everybody does not
-    /// count. For a `Deny`, the roles that it only may have count too.
+    /// Returns whether `party` names this requester by its key or by a role. [`Party::Everybody`]
+    /// does not count. For a `Deny`, the [`Self::other_roles`] count too.
     fn is_named_by(&self, party: &Party, effect: Effect) -> bool {
         match party {
             Party::Everybody => false,
-            // The id of a key has no colon, so it differs from the names of all people.
+            // A person's name has a colon and the id of a key has none, so neither can pass for the
+            // other.
             Party::User(id) => self.name.as_ref() == Some(id),
             Party::Role(role) => {
                 let role = role.as_str();
@@ -187,6 +189,7 @@ pub fn decide<'a>(query: &Query<'a>, requester: &Requester<'a>) -> Decision<'a> 
     let grant = evaluation.find_grant();
     let mut allowed = grant.applies;
     let mut reason = grant.reason;
+    // A limit can only lower the result, in the order `No < Maybe < Yes`.
     for &(name, policy) in &requester.limits {
         let by_limit = evaluation.find_in_policies(&[(name, policy)], Effect::Allow);
         if by_limit.applies < allowed {
@@ -244,7 +247,8 @@ impl<'a> Evaluation<'a, '_> {
                 reason: Reason::AllRights,
             };
         }
-        if self.requester.name.is_none() && !self.is_for_strangers() {
+        let is_stranger = self.requester.name.is_none();
+        if is_stranger && !self.is_for_strangers() {
             return Finding::NONE;
         }
 
@@ -260,20 +264,23 @@ impl<'a> Evaluation<'a, '_> {
         finding
     }
 
-    /// Returns whether the request is one that a client without a key can be allowed.
+    /// Returns whether the request is one that a client without a key can be allowed. Such a client
+    /// may never change a bucket that has a site, nor the files of a release.
     fn is_for_strangers(&self) -> bool {
         let Query { action, bucket, .. } = *self.query;
-        // A site that the bucket gets later would serve the releases that it finds.
+        // Releases count even without a site, because a site that the bucket gets later would serve
+        // them.
         let is_release =
             matches!(self.query.target, Target::Object(_, key) if key.starts_with(RELEASE_PREFIX));
         let writes_to_site = !action.is_reading() && (bucket.site.is_some() || is_release);
         action.is_for_strangers() && !writes_to_site
     }
 
-    /// Returns whether a public prefix or a public ACL allows a read.
+    /// Returns whether a public prefix or a public ACL allows a read. For a folder or for any
+    /// listing, [`Truth::Maybe`] means that a part of it is public.
     fn is_published(&self) -> Truth {
         let bucket = self.query.bucket;
-        let covers = |prefix: &str| {
+        let is_folder_public = |prefix: &str| {
             if bucket.has_public_prefix(prefix) {
                 return Truth::Yes;
             }
@@ -285,15 +292,16 @@ impl<'a> Evaluation<'a, '_> {
             }
         };
         match (self.query.action, self.query.target) {
+            // These settings publish only the current versions.
             (Action::GetObjectVersion | Action::ListBucketVersions, _) => Truth::No,
             (_, Target::Object(_, key)) => {
                 (self.query.acl == Some(Acl::PublicRead) || bucket.has_public_prefix(key)).into()
             }
-            (_, Target::Folder(_, prefix)) => covers(prefix),
+            (_, Target::Folder(_, prefix)) => is_folder_public(prefix),
             (_, Target::Listing(_, Some(prefix))) => {
                 (bucket.is_listable && bucket.has_public_prefix(prefix)).into()
             }
-            (_, Target::Listing(_, None)) if bucket.is_listable => covers(""),
+            (_, Target::Listing(_, None)) if bucket.is_listable => is_folder_public(""),
             (_, Target::Listing(_, None) | Target::Node | Target::Bucket(_)) => Truth::No,
         }
     }
@@ -342,6 +350,7 @@ impl<'a> Evaluation<'a, '_> {
         let mut applies = self.fits_resources(statement);
         for condition in &statement.conditions {
             if applies == Truth::No {
+                // No further condition can change that, and each would use up steps.
                 break;
             }
             applies = applies.min(condition.holds(statement.effect, self.query, &self.matching));
@@ -375,6 +384,7 @@ impl fmt::Display for Reason<'_> {
         match self {
             Self::Default => f.write_str("no statement allows it"),
             Self::AllRights => f.write_str("the key has all rights"),
+            // The short form of a scope is a policy without a name.
             Self::Statement(label, "") => f.write_str(label),
             Self::Statement(label, policy) => write!(f, "{label} of the policy {policy}"),
             Self::BucketPolicy(label) => write!(f, "{label} of the bucket's policy"),

@@ -39,6 +39,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Statement>, String> {
     serde_json::from_str::<WithoutRepeats>(text).map_err(invalid)?;
     let document: Value = serde_json::from_str(text).map_err(invalid)?;
     check_elements(&document, &DOCUMENT_ELEMENTS)?;
+    // AWS has one older version of the language, which is accepted too.
     if let Some(version) = document.get("Version")
         && version != VERSION
         && version != "2008-10-17"
@@ -107,12 +108,14 @@ fn parse_statement(written: &Value, label: &str) -> Result<Statement, String> {
         Some(_) | None => return Err("its Effect must be Allow or Deny".to_owned()),
     };
 
-    // MinIO writes no resource for the actions of other services, or one that is not of S3.
+    // A statement with only `AssumeRole`, or only actions that a node lacks, gets the resource `*`.
+    // MinIO writes such statements without a resource, or with one that is not of S3.
     let is_about_resources = |action| actions.contains(action) && action != Action::AssumeRole;
-    let (arns, excludes_resources) = if ActionSet::filter(is_about_resources).is_empty() {
-        (vec!["*"], false)
-    } else {
+    let needs_resources = !ActionSet::filter(is_about_resources).is_empty();
+    let (arns, excludes_resources) = if needs_resources {
         named_resources.ok_or(r#"it needs a Resource, which may be "*""#)?
+    } else {
+        (vec!["*"], false)
     };
     let resources = arns.iter().map(|arn| parse_resource(arn));
 
@@ -173,6 +176,7 @@ fn texts(value: &Value) -> Result<Vec<&str>, String> {
         .ok_or_else(|| format!("{value} is neither a text nor a list of texts"))
 }
 
+/// Parses `*` or `arn:aws:s3:::PATH` into a pattern for `BUCKET` or `BUCKET/KEY`.
 fn parse_resource(arn: &str) -> Result<Pattern, String> {
     let path = match arn.strip_prefix("arn:aws:s3:::") {
         Some(path) if !path.is_empty() && !path.starts_with('/') => path,
@@ -194,6 +198,7 @@ fn parse_parties(principal: &Value) -> Result<Vec<Party>, String> {
     check_elements(principal, &["AWS"]).map_err(|why| format!("in its Principal, {why}"))?;
     let mut parties = Vec::new();
     for name in texts(&principal["AWS"])? {
+        // The ARN may leave out the account, and `user/ID` or `role/NAME` may stand alone.
         let in_account = name.strip_prefix(&format!("arn:aws:iam::{ACCOUNT}:"));
         let path = in_account.or(name.strip_prefix("arn:aws:iam:::"));
         parties.push(match path.unwrap_or(name).split_once('/') {
@@ -252,11 +257,13 @@ impl<'de> Visitor<'de> for WithoutRepeats {
         f.write_str("an object, a list, a text, a whole number, true or false")
     }
 
+    /// Fails if this object, or one within it, has a name twice.
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self, A::Error> {
         let mut names = BTreeSet::new();
-        while let Some((name, Self)) = map.next_entry::<String, Self>()? {
-            if let Some(name) = names.replace(name) {
-                return Err(A::Error::custom(format!("{name:?} appears twice")));
+        // Reading each value as `Self` checks the objects within it.
+        while let Some((name, _)) = map.next_entry::<String, Self>()? {
+            if let Some(repeated) = names.replace(name) {
+                return Err(A::Error::custom(format!("{repeated:?} appears twice")));
             }
         }
         Ok(self)

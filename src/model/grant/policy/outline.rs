@@ -54,6 +54,7 @@ fn terms_of(statement: &Statement, written: &Value) -> String {
         Vec::from_iter(texts.map(|text| text.trim_start_matches("arn:aws:s3:::")))
     };
     let actions = listed("Action");
+    // Actions are only counted if they are many, or if the statement has a `NotAction` instead.
     let mut terms = if (1..=MAX_NAMED).contains(&actions.len()) {
         actions.join(", ")
     } else {
@@ -71,7 +72,8 @@ fn terms_of(statement: &Statement, written: &Value) -> String {
     terms
 }
 
-/// Returns the longest text with which all resources of a statement begin.
+/// Returns the longest text with which all resources of a statement begin, before any wildcard. It
+/// is empty for a `NotResource`.
 fn common_beginning(statement: &Statement) -> String {
     if statement.excludes_resources {
         return String::new();

@@ -96,6 +96,8 @@ impl Pattern {
 
     /// Returns whether a pattern without wildcards equals `text` in any case.
     pub(super) fn equals_in_any_case(&self, text: &str, matching: &Matching<'_>) -> Truth {
+        // Lowering the case of `text` takes time too. If the budget runs out, the whole request is
+        // refused, whatever this returns.
         if !matching.spend(text.len()) {
             return Truth::No;
         }
@@ -109,7 +111,8 @@ impl Pattern {
         Truth::from(matches(&pieces, &text.to_lowercase(), matching)).min(certainty)
     }
 
-    /// Returns whether the pattern matches all, some or none of the texts that begin with `prefix`.
+    /// Returns whether the pattern matches all (`Yes`), some (`Maybe`) or none (`No`) of the texts
+    /// that begin with `prefix`.
     pub(super) fn covers(&self, prefix: &str, matching: &Matching<'_>) -> Truth {
         let (pieces, certainty) = self.resolve(matching.requester);
         // If the pattern matches the prefix, its final `*` also matches whatever follows.
@@ -130,6 +133,8 @@ impl Pattern {
                 None => return Truth::No,
             }
         }
+        // The pattern has ended. It can match only the prefix itself, if it has consumed all of
+        // that.
         if rest.is_empty() {
             Truth::Maybe
         } else {
@@ -140,7 +145,8 @@ impl Pattern {
     /// Returns the text before the first wildcard, and whether there is one.
     pub(super) fn beginning(&self, requester: &Requester<'_>) -> (String, bool) {
         let mut text = String::new();
-        for piece in self.resolve(requester).0.iter() {
+        let (pieces, _) = self.resolve(requester);
+        for piece in pieces.iter() {
             let Piece::Text(literal) = piece else {
                 return (text, true);
             };
@@ -149,8 +155,9 @@ impl Pattern {
         (text, false)
     }
 
-    /// Replaces the variables with their values. One without a usable value becomes a wildcard, and
-    /// the second result is then [`Truth::Maybe`].
+    /// Returns the pieces with the variables replaced by their values, and how certain a match of
+    /// them is. A variable without a usable value becomes a wildcard, and makes that
+    /// [`Truth::Maybe`].
     fn resolve(&self, requester: &Requester<'_>) -> (Cow<'_, [Piece]>, Truth) {
         let mut pieces = Cow::Borrowed(self.pieces.as_slice());
         let mut certainty = Truth::Yes;
@@ -162,6 +169,7 @@ impl Pattern {
                     continue;
                 }
             };
+            // In a resource, an empty value or one with a slash could lead into another folder.
             let is_unusable = |it: &str| it.is_empty() || (self.is_resource && it.contains('/'));
             pieces.to_mut()[at] = match value {
                 Some(value) if !is_unusable(value) => Piece::Text(value.to_owned()),
@@ -194,6 +202,7 @@ fn parse(text: &str, has_wildcards: bool) -> Result<Vec<Piece>, String> {
             }
             _ => Piece::Text(character.into()),
         };
+        // Consecutive literal characters form one piece.
         if let (Some(Piece::Text(last)), Piece::Text(next)) = (pieces.last_mut(), &piece) {
             last.push_str(next);
         } else {
@@ -203,8 +212,10 @@ fn parse(text: &str, has_wildcards: bool) -> Result<Vec<Piece>, String> {
     Ok(pieces)
 }
 
-/// Parses what stands between `${` and `}`.
+/// Parses what stands between `${` and `}`. A default value, which would follow a comma, is
+/// refused.
 fn parse_variable(name: &str) -> Result<Piece, String> {
+    // These three are escapes for the characters themselves.
     if ["*", "?", "$"].contains(&name) {
         Ok(Piece::Text(name.to_owned()))
     } else if name.eq_ignore_ascii_case("aws:username") {
@@ -218,8 +229,9 @@ fn parse_variable(name: &str) -> Result<Piece, String> {
     }
 }
 
-/// Returns whether `pieces` match all of `text`. After a mismatch, only the last `*` takes one more
-/// character, so the time is at most the product of the two lengths.
+/// Returns whether `pieces` match all of `text`; false if the budget runs out. After a mismatch,
+/// only the last `*` takes one more character, so the time is at most the product of the two
+/// lengths.
 fn matches(pieces: &[Piece], text: &str, matching: &Matching<'_>) -> bool {
     let mut next = 0;
     let mut rest = text;
@@ -227,6 +239,7 @@ fn matches(pieces: &[Piece], text: &str, matching: &Matching<'_>) -> bool {
     // has left so far.
     let mut after_wildcard = None;
     while matching.spend(1) {
+        // The text after the next piece, or `None` for a mismatch. A `*` first takes nothing.
         let remainder = match pieces.get(next) {
             None if rest.is_empty() => return true,
             None => None,
@@ -253,7 +266,8 @@ fn matches(pieces: &[Piece], text: &str, matching: &Matching<'_>) -> bool {
     false
 }
 
-/// Returns what remains of `text` after a piece that can match in only one way.
+/// Returns what remains of `text` after `piece`, or `None` if `text` does not begin with it. The
+/// caller must handle `*` and variables itself: they give `None`.
 fn skip<'a>(piece: &Piece, text: &'a str) -> Option<&'a str> {
     match piece {
         Piece::Text(literal) => text.strip_prefix(literal.as_str()),
