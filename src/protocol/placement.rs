@@ -347,7 +347,7 @@ impl Placement {
             return Ok(None);
         };
         Ok(self.other_replicas(members, hash, |candidate| {
-            candidate.offer.fits(size) && members.is_probed(candidate.id)
+            candidate.offer.fits(size) && members.is_responsive(candidate.id)
         }))
     }
 

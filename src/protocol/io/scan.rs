@@ -45,7 +45,7 @@ pub(crate) struct PeerSketches {
 }
 
 impl Scan {
-    /// Returns the cells of all sketches, in the order of their partitions. Blocks.
+    /// Returns the cells of all sketches, in the order of their partitions. This function blocks.
     pub fn run(&self, store: &impl Store) -> Result<Vec<Cell>, StoreError> {
         let mut cells = Vec::with_capacity(self.partitions.len() * self.length);
         for &partition in &self.partitions {
@@ -63,6 +63,7 @@ impl Scan {
             // Only a full page can be followed by another one.
             cursor = page.get(SCAN_PAGE - 1).and_then(|(key, _)| next_key(*key));
             for (_, item) in page {
+                // Items are sorted by partition, so this one is past the end.
                 if item.key.partition() != partition {
                     return Ok(sketch);
                 }

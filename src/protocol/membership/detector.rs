@@ -97,9 +97,9 @@ impl Membership {
         }
     }
 
-    /// Returns whether calls to a member count as probes. They do if the member is live, and has
-    /// not already failed a probe of this node.
-    pub fn is_probed(&self, id: NodeId) -> bool {
+    /// Returns whether a member is live, and has not failed a probe of this node. Only calls to
+    /// such a member count as probes.
+    pub fn is_responsive(&self, id: NodeId) -> bool {
         self.live.contains(id) && !self.suspect_calls.contains(id)
     }
 

@@ -720,7 +720,8 @@ impl<S: Store> Node<S> {
                 .placement
                 .await_push(members, missing.clone(), holders, now.instant);
         if !is_awaited {
-            self.transfers.want(missing, &holders, None, now.instant);
+            let waiter = None;
+            self.transfers.want(missing, &holders, waiter, now.instant);
         }
     }
 

@@ -232,14 +232,15 @@ impl Placement {
     pub(super) fn lacks_room(&self, block: Block, code: Option<Code>, holdings: &Holdings) -> bool {
         let ranking = Ranking::new(block.hash, &self.candidates);
         if let Some(code) = code {
-            let (_, are_enough) = ranking.shard_replicas(code, |_| true);
-            let (_, have_enough_room) = ranking.shard_replicas(code, |node| {
+            let (_, are_enough_nodes) = ranking.shard_replicas(code, |_| true);
+            let (_, are_enough_with_room) = ranking.shard_replicas(code, |node| {
                 has_place_for_shard(node, block, code, holdings)
             });
-            return are_enough && !have_enough_room;
+            return are_enough_nodes && !are_enough_with_room;
         }
 
         let Some(copies) = self.settings().copies.number() else {
+            // Every node is to keep everything, so there is no number of copies to fall short of.
             return false;
         };
         let with_room = ranking.replicas(copies, |node| {

@@ -90,7 +90,7 @@ impl Placement {
             }
         }
 
-        // This stays `None` if every node is a replica of every block.
+        // This stays `None` if this node keeps everything. All nodes then count as replicas.
         let mut replicas = None;
         if let Some(copies) = self.copies {
             let ranking = Ranking::new(block.hash, &self.candidates);
@@ -122,8 +122,8 @@ impl Placement {
         allows_coding(blob, [payload]).then_some(code)
     }
 
-    /// Returns the replica for each shard of a new block. Returns `None` if the nodes cannot hold
-    /// the code, or if this node may not push shards.
+    /// Returns the shard that each replica of a new block gets. Returns `None` if too few nodes
+    /// have room for the shards of `code`, or if this node may not push shards.
     ///
     /// A replica cannot check a shard against the block's hash, so it takes shards only from the
     /// nodes of the network's founder.
@@ -165,7 +165,7 @@ impl Placement {
         let eligible = self.eligible_peers(cx.members, block.size);
         let is_retry = false;
         let mut peers = self.peers_to_ask(cx, eligible, Some(block), is_retry);
-        // A third whole copy would be wasted on a block that will get shards.
+        // A block that will get shards needs only one whole copy besides this node's.
         if self.code_for_new(blob, payload).is_some() {
             peers.truncate(1);
         }
@@ -174,6 +174,7 @@ impl Placement {
         let has_bytes = true;
         let piece = PushedPiece::new(block, Piece::Whole, has_bytes);
         for peer in peers {
+            // A peer that already has too many large pushes under way fetches the block itself.
             let under_way = self.pushes.large.get(&peer).copied().unwrap_or(0);
             if block.size <= SMALL {
                 self.pushes.small.add(peer, piece);
@@ -193,7 +194,8 @@ impl Placement {
         holders: [NodeId; 2],
         now: Instant,
     ) -> bool {
-        // If every node keeps everything, only a small network pushes a block to all its nodes.
+        // The replicas of a block get its push. But if every node keeps everything, only a few get
+        // it, so this node can count on it only in a small network.
         let is_push_likely = self.copies.is_some() || members.live_count() < self.pushed_copies();
         let pushes = &mut self.pushes;
         if !is_push_likely || pushes.awaited.len() >= MAX_WANTS {
@@ -228,7 +230,8 @@ impl Placement {
                 && !cx.records.store().is_being_pushed(hash)
                 && !cx.records.holds(hash)?
             {
-                cx.transfers.want(missing, &holders, None, now);
+                let waiter = None;
+                cx.transfers.want(missing, &holders, waiter, now);
             }
         }
         Ok(())

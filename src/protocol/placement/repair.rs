@@ -257,6 +257,7 @@ impl Placement {
     /// will get their own pieces.
     fn is_in_place(&self, cx: &Context<'_, impl Store>, block: Block) -> Result<bool, StoreError> {
         let Some(copies) = self.copies else {
+            // This node keeps everything, so the ranking below does not say what it should have.
             return Ok(false);
         };
         // A full node is a replica only if it has a piece already, which only a round finds out.
@@ -287,8 +288,10 @@ impl Placement {
             [] => !is_replica,
             // Both sides are `None` for a whole copy of a block without a code.
             [piece] => is_replica && piece.shard().map(Shard::code) == code,
+            // Of several pieces, at least one is surplus.
             _ => false,
         };
+        // The store awaits a block whose copy is damaged or incomplete, for example.
         Ok(has_right_pieces && !cx.records.store().awaits(block.hash)?)
     }
 

@@ -167,7 +167,7 @@ impl Placement {
                 // The write succeeds with one copy if every eligible peer has failed a probe, and
                 // fails otherwise. Probes count instead of pings, because a node with hundreds of
                 // peers may not have pinged them all by the timeout.
-                let is_alone = !eligible.iter().any(|peer| cx.members.is_probed(*peer));
+                let is_alone = !eligible.iter().any(|peer| cx.members.is_responsive(*peer));
                 cx.output(reply(call, is_alone.then_some(1)));
             } else {
                 self.ask_for_second_copy(cx, wait, eligible)?;
@@ -262,10 +262,9 @@ impl Placement {
         block: Option<Block>,
         is_retry: bool,
     ) -> Vec<NodeId> {
-        // Prefer the peers that have not failed a probe of this node, which is what `is_probed`
-        // means.
-        if peers.iter().any(|id| cx.members.is_probed(*id)) {
-            peers.retain(|id| cx.members.is_probed(*id));
+        // Prefer the peers that have not failed a probe of this node.
+        if peers.iter().any(|id| cx.members.is_responsive(*id)) {
+            peers.retain(|id| cx.members.is_responsive(*id));
         }
 
         if let Some(block) = block {

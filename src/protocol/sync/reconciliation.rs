@@ -298,6 +298,7 @@ impl Reconciliation {
     }
 
     /// Compares a peer's sketches with `ours`, the result of `scan`, and queues the differences.
+    /// Does nothing if the session that began the scan has ended.
     pub(crate) fn on_scanned(
         &mut self,
         scan: &Scan,
@@ -309,6 +310,7 @@ impl Reconciliation {
             && session.number == theirs.session
         {
             let differences = session.finding.on_sketches(scan, theirs, ours, counters);
+            // The call for the peer's sketches has counted as in flight until this comparison.
             session.calls_in_flight -= 1;
             session.queue_differences(differences, counters);
         }

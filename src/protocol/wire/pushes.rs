@@ -86,7 +86,7 @@ pub enum PinState {
 }
 
 impl PushedPiece {
-    /// Describes a piece of `block`.
+    /// Describes a piece of `block`. `has_bytes` says whether its bytes follow the message.
     pub fn new(block: Block, piece: Piece, has_bytes: bool) -> Self {
         Self {
             hash: block.hash,
@@ -117,7 +117,8 @@ impl Request {
         }
     }
 
-    /// Returns the [`Self::pieces`], so that the caller can note whose bytes are left out.
+    /// Returns mutable references to the [`Self::pieces`], so that the caller can change their
+    /// `has_bytes`.
     pub fn pieces_mut(&mut self) -> Vec<&mut PushedPiece> {
         if let Self::Pin(request) = self {
             request.pins.iter_mut().map(|pin| &mut pin.piece).collect()

@@ -557,7 +557,7 @@ impl Round {
         voters.retain(|voter| !self.answered.contains(voter) && cx.members.trusts(*voter));
         if is_first_try {
             voters.sort_by_key(|&voter| {
-                let is_suspected = !cx.members.is_probed(voter);
+                let is_suspected = !cx.members.is_responsive(voter);
                 let has_failed = round_trips.has_failed(voter);
                 (is_suspected, has_failed, round_trips.average(voter))
             });

@@ -126,7 +126,8 @@ pub(super) struct Pins {
     ask_at: Instant,
 }
 
-/// Returns how much of a limit a peer may use. Trusted peers share the whole limit.
+/// Returns how much of a limit a peer may use: all of it if the peer is trusted, and a fraction if
+/// it is a guest.
 fn share_of(limit: usize, is_trusted: bool) -> usize {
     if is_trusted {
         limit
@@ -176,7 +177,9 @@ impl Pins {
     fn add(&mut self, cx: &Context<'_, impl Store>, log: Uuid, wanted: WantedPin, account: NodeId) {
         let key = PinKey::of(&wanted);
         let tail = cx.log.tail();
-        // A long push may outlast its request. Its bytes stay until the requester has asked again.
+        // A request is valid in its own period and the next one, which a long push may outlast. Its
+        // pin then gets the present period, so that the bytes stay until the requester has asked
+        // again.
         let has_expired = wanted.period + 2 <= tail.period();
         let period = if has_expired {
             tail.period()
@@ -206,7 +209,7 @@ impl Pins {
         }));
 
         // The write need not have waited for this node, so it may be decided already. The pin then
-        // ends in the same flush.
+        // ends in the same flush. An outcome from before the pin's period does not count.
         let outcome = tail.outcome_of(key.request);
         if outcome.is_some_and(|outcome| held.period <= outcome.period) {
             self.changes.push(PinChange::Remove(key.hash, key.request));
@@ -273,7 +276,9 @@ impl Pins {
         let mut pieces = Vec::new();
         for (_, wanted) in &call.pins {
             self.add(cx, log, *wanted, cx.me());
-            pieces.push((wanted.piece, None));
+            // This node never refuses its own pins.
+            let refusal = None;
+            pieces.push((wanted.piece, refusal));
         }
         self.wait_for_flush(Asker::Own(call), pieces);
     }
@@ -289,6 +294,7 @@ impl Pins {
     ) {
         let account = cx.members.account(from);
         let is_trusted = cx.members.trusts(from);
+        // For a trusted peer, the waiting calls of all peers count. For a guest, only its own do.
         let waiting = self.calls.iter().filter(|waiting| {
             matches!(waiting.asker, Asker::Peer(_, other) if is_trusted || other == account)
         });
@@ -338,6 +344,8 @@ impl Pins {
         pins: &[WantedPin],
     ) -> Vec<Option<PinState>> {
         let is_trusted = members.trusts(from);
+        // The pins and the bytes that count against the peer's limits so far. For a trusted peer,
+        // those are all pins of this node, and none of their bytes.
         let usage = if is_trusted {
             Ok((self.held.len(), 0))
         } else {
@@ -361,6 +369,7 @@ impl Pins {
                 || members
                     .member(from)
                     .is_some_and(|peer| may_write(peer, blob));
+            // A pin adds no record, so the disk only needs room for those that are pending.
             let has_room = records.has_room_on_disk(0)
                 && !placement.is_over_quota(
                     members,
@@ -381,8 +390,8 @@ impl Pins {
         refusals
     }
 
-    /// Returns the number of a guest's pins, and the bytes that they keep. `copy_of` looks up a
-    /// stored block, whose size counts if the guest has stated a smaller one.
+    /// Returns how many pins the guest `account` has, and how many bytes they keep. `copy_of` looks
+    /// up a stored block, whose size counts if the guest has stated a smaller one.
     fn usage_of(
         &self,
         account: NodeId,
@@ -412,7 +421,8 @@ impl Pins {
         let is_ready = |call: &WaitingCall| call.flush <= durable_flush || is_planted_bug(call);
 
         let mut own_answers = Vec::new();
-        // A call is removed only when its answer is known, so that a failing store can refuse it.
+        // A call is removed only when its answer is known. If the store fails before that, the call
+        // is still queued, and can be refused.
         while let Some(index) = self.calls.iter().position(is_ready) {
             let mut states = Vec::new();
             for &(piece, refusal) in &self.calls[index].pieces {
@@ -452,14 +462,16 @@ impl Pins {
     /// Notes that this node has joined another log. Forgets which members were seen in the earlier
     /// one, and drops this node's own waiting calls without an answer. The pins stay.
     pub(super) fn on_joined(&mut self, now: Instant) {
+        // Until then, an answer may belong to a call that was made in the earlier log.
         self.trust_answers_at = now + 2 * SMALL_CALL;
         self.followers.clear();
         self.calls
             .retain(|call| matches!(call.asker, Asker::Peer(..)));
     }
 
-    /// Returns whether this node has all versions that earlier logs have decided at any trusted
-    /// member that may still return.
+    /// Returns whether this node has all versions that earlier logs have decided. That is so once
+    /// every trusted member that may still return has joined the present log, and this node has got
+    /// that member's records since.
     fn knows_earlier_logs(&self, members: &Membership) -> bool {
         if is_planted(Bug::OldPinsDropped) {
             return true;
@@ -521,6 +533,7 @@ impl Pins {
 fn state_of(records: &Records<impl Store>, wanted: PushedPiece) -> Result<PinState, StoreError> {
     if let Piece::Shard(shard) = wanted.piece {
         let local_shards = records.store().shards(wanted.hash)?;
+        // `true` is the greater value, so the wanted shard wins.
         let best = local_shards
             .iter()
             .map(|local| local.shard)

@@ -679,6 +679,7 @@ fn new_plan(
         block,
         code: cx.placement.code_for_new(request.id.blob, payload),
         is_staged,
+        // The pins give two copies. A client that wants more must count acks.
         counts_copies: copies > 2,
         attempts: BTreeMap::new(),
     })

@@ -162,7 +162,7 @@ impl Service {
         let ids: Vec<_> = targets.iter().filter_map(|target| target.id).collect();
         let is_any_probed = self
             .driver
-            .look(move |node, _| ids.iter().any(|id| node.membership().is_probed(*id)));
+            .look(move |node, _| ids.iter().any(|id| node.membership().is_responsive(*id)));
         Ok(is_any_probed.await?)
     }
 

@@ -19,7 +19,7 @@ const MAX_PROBE_REQUESTS: usize = 256;
 impl<S: Store> Node<S> {
     /// Starts the probe that goes with an exchange, unless the peer is already known not to answer.
     pub(in crate::node) fn on_probe_begun(&mut self, now: Now, peer: NodeId) {
-        if self.membership.is_probed(peer) {
+        if self.membership.is_responsive(peer) {
             let multiplier = self.membership.timeout_multiplier();
             let is_new = self.probes.begin(peer, multiplier, now.instant);
             if is_new {
@@ -36,7 +36,7 @@ impl<S: Store> Node<S> {
     /// Handles a failed call to a member: asks other members to probe it, unless a probe that is
     /// under way still has to wait.
     pub(in crate::node) fn on_unreached(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
-        if self.membership.is_probed(peer) && self.probes.on_failed(peer, now.instant) {
+        if self.membership.is_responsive(peer) && self.probes.on_failed(peer, now.instant) {
             self.probe_indirectly(now, peer, out);
         }
     }
@@ -75,7 +75,7 @@ impl<S: Store> Node<S> {
             self.probes.end(member);
             return;
         };
-        if self.leaving || !self.membership.is_probed(member) {
+        if self.leaving || !self.membership.is_responsive(member) {
             self.probes.end(member);
             return;
         }

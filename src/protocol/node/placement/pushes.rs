@@ -19,8 +19,9 @@ impl<S: Store> Node<S> {
     /// Returns whether the node with the key `sender` may make this node store the bytes that
     /// follow `request`.
     ///
-    /// Only the founder's nodes exchange shards, because a shard cannot be checked against the hash
-    /// of its block. A guest may push what it may pin.
+    /// Shards must come with a request for pins, and both nodes must be the founder's, because a
+    /// shard cannot be checked against the hash of its block. A trusted peer may push any whole
+    /// block. A guest may push only the blocks that it may pin.
     pub fn accepts_bytes(&self, sender: NodeId, request: &Request) -> bool {
         let Ok(from) = self.member_with(sender) else {
             return false;
@@ -64,8 +65,8 @@ impl<S: Store> Node<S> {
 
     /// Handles the blocks of plain writes that a peer has pushed, and the runtime has stored.
     ///
-    /// A block normally becomes durable with the commit of its record, which follows. This starts a
-    /// commit for the blocks whose records have come first.
+    /// A block normally becomes durable with the commit of its record, which follows. If the record
+    /// has come first and the peer is trusted, this starts a commit that keeps the block.
     pub(in crate::node) fn on_push(
         &mut self,
         from: NodeId,

@@ -52,8 +52,9 @@ impl PeerHealth {
         self.round_trips.average(node)
     }
 
-    /// Notes that `node` has pinned a shard after `elapsed`. `slowest_other` is the longest time
-    /// that an earlier shard of the same block has taken.
+    /// Notes that `node` has pinned a shard after `elapsed`, and marks the node as slow if
+    /// [`MAX_LAGS`] of its shards in a row have lagged. `slowest_other` is the longest time that an
+    /// earlier shard of the same block has taken.
     ///
     /// A write waits for all its shards, so a node that is never late can still hold up every
     /// upload.
@@ -86,5 +87,5 @@ impl PeerHealth {
 
 /// Returns whether `node` is this node, or a live peer that has not failed a probe.
 pub(super) fn is_reachable(cx: &Context<'_, impl Store>, node: NodeId) -> bool {
-    node == cx.me() || cx.members.is_probed(node)
+    node == cx.me() || cx.members.is_responsive(node)
 }

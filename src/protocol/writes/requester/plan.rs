@@ -135,7 +135,8 @@ impl Plan {
         }
     }
 
-    /// Plans to push shards, if the block has a code and all its replicas are healthy.
+    /// Plans to push shards, if the block has a code, this node needs no whole copy, and the shards
+    /// have enough replicas that are all healthy.
     fn plan_shards(&mut self, cx: &Context<'_, impl Store>, health: &PeerHealth) {
         if let Some(code) = self.code
             && !self.must_keep_here(cx)
@@ -154,6 +155,7 @@ impl Plan {
     /// Decides what the write does next, and adds the attempts that it needs.
     pub(super) fn advance(&mut self, cx: &Context<'_, impl Store>, health: &PeerHealth) -> Step {
         let holdings = self.holdings();
+        // Pinned shards may suffice, unless this node needs a whole copy.
         if let Some(code) = self.code
             && !self.must_keep_here(cx)
             && !holdings.shards().is_empty()
@@ -204,6 +206,8 @@ impl Plan {
         let needed = if needs_one { 1 } else { 2 };
         let lacks_own_copy = self.must_keep_here(cx) && !holders.contains(&me);
         if holders.len() >= needed && !lacks_own_copy {
+            // There are enough copies, but two more are worth a wait: this node's own, and one in a
+            // second zone.
             let awaits_own_copy = self.whole_attempts(Attempt::is_pending).any(|id| id == me);
             if awaits_own_copy {
                 return Step::Continue;
@@ -232,6 +236,7 @@ impl Plan {
         if cx.log.is_only_voter() && !lacks_own_copy {
             return Step::Submit;
         }
+        // The write fails only if there are enough nodes, and it is room that they lack.
         if targets.len() >= needed && self.count_with_room(&targets) < needed {
             return Step::Fail(WriteError::NoRoom);
         }
@@ -249,12 +254,13 @@ impl Plan {
         health: &PeerHealth,
         holders: &BTreeSet<NodeId>,
     ) -> bool {
+        // Whether `node` is outside the zone of some holder. A node without a known zone shares
+        // none, so it always is.
         let is_elsewhere = |node: NodeId| {
             holders
                 .iter()
                 .any(|holder| !cx.placement.share_zone(*holder, node))
         };
-        // A node without a known zone shares none, so it counts as a second zone too.
         let has_second_zone = holders.iter().copied().any(is_elsewhere);
         if has_second_zone {
             return false;
@@ -309,7 +315,7 @@ impl Plan {
         let mut chosen = holders.clone();
         chosen.extend(self.whole_attempts(Attempt::is_pending));
         // If it is this node's link that makes large pushes late, further ones would only slow them
-        // down.
+        // down. So at most two pushes beyond the wanted number are made, including the late ones.
         let late = self
             .whole_attempts(|attempt| attempt == Attempt::Late)
             .count();
@@ -320,11 +326,13 @@ impl Plan {
         };
 
         while let Some(target) = self.best_untried(cx, health, targets, &chosen) {
-            let is_own_copy = target.id == cx.me() && self.must_keep_here(cx);
+            let is_required = target.id == cx.me() && self.must_keep_here(cx);
             let is_healthy_replica =
                 target.is_replica && health.is_healthy(cx, target.id, self.block);
+            // Only a healthy replica gets a copy beyond those that the write needs. A copy that
+            // this node must keep is exempt from all limits.
             let limit = if is_healthy_replica { wanted } else { needed };
-            if !is_own_copy && chosen.len() >= limit.min(max_chosen) {
+            if !is_required && chosen.len() >= limit.min(max_chosen) {
                 return;
             }
             self.add_attempt(target.id);
@@ -353,6 +361,7 @@ impl Plan {
             let is_in_chosen_zone = chosen
                 .iter()
                 .any(|other| cx.placement.share_zone(id, *other));
+            // Only replicas are compared by distance. Other nodes keep their order.
             let distance = is_replica.then(|| health.round_trip(id));
             // The criteria, the most important first. `Reverse` prefers true to false. In a tie,
             // the order of `targets` decides.

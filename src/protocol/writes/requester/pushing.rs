@@ -78,6 +78,7 @@ impl Requester {
     /// Takes the next step of each write that has news of its pins.
     pub(super) fn advance_plans(&mut self, cx: &mut Context<'_, impl Store>, queue: &mut Queue) {
         for call in std::mem::take(&mut self.to_advance) {
+            // The write may have ended, or have been submitted, since its news came.
             let Some(client) = self.clients.get_mut(&call) else {
                 continue;
             };
@@ -103,7 +104,8 @@ impl Requester {
         }
     }
 
-    /// Starts the attempts of a write that are due.
+    /// Starts the attempts of a write that are due. It queues their calls for [`Self::send_calls`],
+    /// except that a large piece for this node is stored first.
     fn make_due_attempts(&mut self, cx: &mut Context<'_, impl Store>, call: ClientCall) {
         let Some(client) = self.clients.get_mut(&call) else {
             return;
@@ -154,9 +156,10 @@ impl Requester {
                 let is_sent = cx
                     .log_id()
                     .is_some_and(|log| send(cx, pins, log, node, call.clone()));
-                // An answer without states counts as a failed call.
                 if !is_sent {
-                    self.on_pinned(cx, node, &call, &[]);
+                    // An answer without states counts as a failed call.
+                    let no_states: &[PinState] = &[];
+                    self.on_pinned(cx, node, &call, no_states);
                 }
             }
         }
@@ -174,8 +177,8 @@ impl Requester {
             return false;
         };
         if has_succeeded {
-            // The piece is pinned even if the write has gone on without it. The end of that pin
-            // makes placement look at it.
+            // The piece is pinned even if the write has gone on without it. When that pin ends,
+            // placement checks whether this node should keep the piece.
             self.batches.add(me, (call, pin));
         } else if let Some(client) = self.clients.get_mut(&call)
             && let Some(plan) = &mut client.plan
@@ -186,8 +189,9 @@ impl Requester {
         true
     }
 
-    /// Handles the answer of `node` to a call. `states` has the order of the call's pins, and is
-    /// empty if the call failed.
+    /// Handles the answer of `node` to a call: updates what is known of the node's speed, and the
+    /// attempt of each write. `states` has the order of the call's pins, and is empty if the call
+    /// failed.
     pub(in crate::writes) fn on_pinned(
         &mut self,
         cx: &Context<'_, impl Store>,
@@ -212,6 +216,7 @@ impl Requester {
         self.batches.on_ended(node);
 
         for (index, &(client_call, pin)) in call.pins.iter().enumerate() {
+            // Skip the writes that have ended, or that no longer wait for this answer.
             let Some(client) = self.clients.get_mut(&client_call) else {
                 continue;
             };
@@ -226,7 +231,7 @@ impl Requester {
             let state = states.get(index).copied();
             *attempt = attempt_after(pin, state, client.request.period, now);
             if has_large_piece(pin) && matches!(state, Some(PinState::Held(_))) {
-                // The bytes may have taken longer than a write is given.
+                // A large push may have used up the write's time, so its timeout begins again.
                 client.until = client.until.max(now + TIMEOUT);
                 if is_large_push {
                     let elapsed = now.since(call.asked_at);
@@ -241,8 +246,9 @@ impl Requester {
         }
     }
 
-    /// Marks the overdue attempts of a write as late. Unless its time is up, also lets it ask a
-    /// node for a whole copy again, once [`PAUSE`] has passed since that node has failed.
+    /// Marks the attempts of a write as late if they are overdue, or their nodes are unreachable.
+    /// Unless the write's time is up, also lets it ask a node for a whole copy again, once
+    /// [`PAUSE`] has passed since that node has failed.
     pub(super) fn review_attempts(&mut self, cx: &Context<'_, impl Store>, call: ClientCall) {
         let now = cx.now.instant;
         let large_writes = self.large.len() as u64;
@@ -253,7 +259,9 @@ impl Requester {
             return;
         };
         let is_large = plan.is_large();
-        // Large pushes share this node's link, and the pieces of one block take similar times.
+        // Estimate how long a large piece needs. The pieces of one block take similar times, so one
+        // that has arrived is the best guide. Before that, assume that all large writes share this
+        // node's link.
         let transfer_time = match client.slowest_push {
             Some(slowest) => 2 * slowest,
             None => Duration::from_millis(plan.block.size * large_writes * 1000 / EXPECTED_SPEED),
@@ -304,7 +312,7 @@ impl Plan {
         let mut attempts = self.attempts.iter();
         self.is_large()
             && attempts
-                .any(|(&(node, _), attempt)| attempt.is_running() && cx.members.is_probed(node))
+                .any(|(&(node, _), attempt)| attempt.is_running() && cx.members.is_responsive(node))
     }
 }
 
@@ -332,13 +340,14 @@ fn send(
     cx.call(node, request, WritePurpose::Pin(call))
 }
 
-/// Returns the new state of an attempt, after a node has answered the request for `pin` with
-/// `state`. That is `None` if the call failed. `period` is the write's current period.
+/// Returns the new state of an attempt, after a node has answered the request for `pin`. `state` is
+/// that answer, or `None` if the call failed. `period` is the write's current period.
 fn attempt_after(pin: WantedPin, state: Option<PinState>, period: u64, now: Instant) -> Attempt {
     match state {
         Some(PinState::Held(piece)) if pin.period == period => Attempt::Held(piece),
         // The write has moved to a later period meanwhile, so the pin must be renewed.
         Some(PinState::Held(_)) => Attempt::Due { has_bytes: false },
+        // The node was asked without the bytes and lacks them, so they are sent now.
         Some(PinState::Absent) if !pin.piece.has_bytes => Attempt::Due { has_bytes: true },
         Some(PinState::NoRoom) => Attempt::NoRoom,
         Some(PinState::Absent | PinState::Failed) | None => Attempt::Failed(now),
