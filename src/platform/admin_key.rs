@@ -71,6 +71,7 @@ impl AdminKey {
         let path = std::path::absolute(folder.join(FILE_NAME))?;
         let is_private = fs::symlink_metadata(&path)
             .is_ok_and(|metadata| metadata.mode() & GROUP_AND_OTHERS == 0);
+        // A file that cannot be read or decrypted counts as empty, and so is replaced.
         let stored = read_start(&path).unwrap_or_default();
         let plain = keys.decrypt(FILE_NAME, &stored).unwrap_or_default();
         let found = Self::parse(&plain, &path).filter(|key| is_private && key.node == node);
@@ -93,7 +94,9 @@ impl AdminKey {
             // The folder's secret has changed, so store the same key under the new one.
             replace(&path, &path.with_extension("new"), &bytes)?;
         }
-        if keys.current().is_some() {
+        let is_encrypted = keys.current().is_some();
+        if is_encrypted {
+            // Clients cannot read that file, so they get the plain copy that `publish` writes.
             key.file = std::path::absolute(key.runtime_folder().join(FILE_NAME))?;
             key.original = Some(path);
         }
@@ -108,6 +111,7 @@ impl AdminKey {
     /// for the file.
     pub fn publish(&self) -> io::Result<()> {
         let (Some(original), Some(folder)) = (&self.original, self.file.parent()) else {
+            // The file in the data folder is plain, so no copy is needed.
             return Ok(());
         };
         DirBuilder::new()
@@ -152,7 +156,8 @@ impl AdminKey {
         } else {
             process::temp_dir()
         };
-        // The path tells apart the copies of one data folder.
+        // The secret makes the name unguessable. The path gives each copy of a data folder its own
+        // name.
         let text = format!("{} {}", self.secret.reveal(), self.file.display());
         let hash = ContentHash::of(text.as_bytes()).to_string();
         parent.join(format!("gossip-cdn-{hash:.16}"))
@@ -190,7 +195,8 @@ impl AdminKey {
     }
 }
 
-/// Reads up to [`MAX_LENGTH`] bytes of a regular file that is named [`FILE_NAME`].
+/// Reads up to [`MAX_LENGTH`] bytes of a key file. Returns `None` if that fails, or if `path` is
+/// not a regular file that is named [`FILE_NAME`].
 fn read_start(path: &Path) -> Option<Vec<u8>> {
     if !path.ends_with(FILE_NAME) || !path.is_file() {
         return None;

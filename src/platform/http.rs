@@ -89,19 +89,22 @@ impl<'a> Fetch<'a> {
         }
     }
 
-    /// Sends the request, and returns the body of a response with status 200. `authority` has the
-    /// certificates in PEM that are trusted instead of the machine's. The error is a phrase.
+    /// Sends the request, and returns the body of a response with status 200. Refuses a URL that is
+    /// not [confidential](is_confidential). `authority` has the certificates in PEM that are
+    /// trusted instead of the machine's. The error is a phrase for people.
     pub async fn send(self, authority: Option<&str>) -> Result<bytes::Bytes, String> {
         let url = self.url;
         if !is_confidential(url) {
             return Err(format!("{url:?} is not a URL with https://"));
         }
+        // Without a TLS configuration, as after an invalid `authority`, an HTTPS request fails.
         let tls = match authority {
             Some(pem) => crate::tls::trusting(pem),
             None => url.starts_with("https").then(crate::tls::trusted_here),
         };
         let settings = ClientSettings {
             tls,
+            // The timeout below covers the whole exchange.
             response_timeout: None,
             user_agent: Some("gossip-cdn"),
             ..ClientSettings::default()

@@ -145,7 +145,8 @@ impl<S: Send + 'static> Stage<S> {
         self.poll_job(context)
     }
 
-    /// Takes the next chunk. Call [`Self::poll_ready`] first.
+    /// Consumes the next chunk at once while the stream is short, and otherwise queues it for a
+    /// job. Call [`Self::poll_ready`] first.
     pub fn push(&mut self, chunk: &Bytes) {
         self.size = self.size.saturating_add(chunk.len());
         let mut shared = self.shared.lock();
@@ -156,6 +157,7 @@ impl<S: Send + 'static> Stage<S> {
             return;
         }
 
+        // From its first queued chunk on, this stage shares the memory budget with the others.
         if !self.is_counted {
             self.is_counted = true;
             self.stages.count.fetch_add(1, Ordering::Relaxed);

@@ -62,7 +62,10 @@ impl Stream {
     pub fn set_read_ahead(&mut self, bytes: usize) {
         match self {
             Self::Plain(socket) => socket.set_limit(bytes),
-            Self::Tls(tls) => tls.get_mut().0.set_limit(bytes),
+            Self::Tls(tls) => {
+                let (socket, _) = tls.get_mut();
+                socket.set_limit(bytes);
+            }
         }
     }
 
@@ -73,21 +76,32 @@ impl Stream {
         let Self::Tls(tls) = self else {
             return;
         };
-        // Without the extra record, the head before a chunk would cause a second, tiny write.
+        // Leave room for one more TLS record. Otherwise the HTTP head before a chunk would push the
+        // chunk's end into a second, tiny write.
         let limit = Some(length.clamp(MIN_ENCRYPTED, MAX_ENCRYPTED) + RECORD);
         match &mut **tls {
-            TlsStream::Client(tls) => tls.get_mut().1.set_buffer_limit(limit),
-            TlsStream::Server(tls) => tls.get_mut().1.set_buffer_limit(limit),
+            TlsStream::Client(tls) => {
+                let (_, session) = tls.get_mut();
+                session.set_buffer_limit(limit);
+            }
+            TlsStream::Server(tls) => {
+                let (_, session) = tls.get_mut();
+                session.set_buffer_limit(limit);
+            }
         }
     }
 
     /// Encrypts as much of `slices` as fits into the buffer of a server's TLS session, and returns
     /// how much that was. The bytes are sent by the next write or flush. Other streams take none.
     pub fn gather(&mut self, slices: &[io::IoSlice<'_>]) -> io::Result<usize> {
+        // The length 0 selects the smallest buffer.
         self.prepare_write(0);
         match self {
             Self::Tls(tls) => match &mut **tls {
-                TlsStream::Server(tls) => tls.get_mut().1.writer().write_vectored(slices),
+                TlsStream::Server(tls) => {
+                    let (_, session) = tls.get_mut();
+                    session.writer().write_vectored(slices)
+                }
                 TlsStream::Client(_) => Ok(0),
             },
             Self::Plain(_) => Ok(0),

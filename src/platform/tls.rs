@@ -284,8 +284,8 @@ pub fn trusted_here() -> Arc<ClientConfig> {
     client_of(authorities_here())
 }
 
-/// Returns the TLS configuration that trusts only the authorities in `pem`; `None` if that has no
-/// certificate.
+/// Returns the TLS configuration that trusts only the authorities in `pem`. Returns `None` if that
+/// has no certificate, or if any of its certificates is invalid.
 pub fn trusting(pem: &str) -> Option<Arc<ClientConfig>> {
     use rustls::pki_types::pem::PemObject as _;
 

@@ -13,6 +13,7 @@ pub(crate) async fn run(arguments: RestoreArgs, download: DownloadArgs) -> i32 {
     }
     let secrets = configured_secrets();
     let Some(location) = &arguments.backup else {
+        // Without a backup, the data folder already holds a copy of a node's folder.
         let restore = move || daemon::restore(&arguments, None, &secrets);
         return report_restore(in_thread(restore).await);
     };

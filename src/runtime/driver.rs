@@ -332,10 +332,12 @@ impl Driver {
 
     /// Starts a call to another node.
     fn start_call(&self, call: OwnCall, target: Target, request: Envelope<Request>) {
+        // This is `Some` for the periodic gossip exchange, whose success is recorded below.
         let exchange = self.core.changes.on_call(target.id, &request.body);
         let has_bytes = request.body.pieces().iter().any(|piece| piece.has_bytes);
         let answer: LocalBoxFuture<_> = if has_bytes {
             let push = Push::new(&self.store, target, request);
+            // A transfer worker sends many bytes, so that they do not hold up the core's thread.
             if push.is_bulky() {
                 Box::pin(self.transfers.push(push))
             } else {
@@ -355,7 +357,8 @@ impl Driver {
         });
     }
 
-    /// Starts to store a piece of a staged block.
+    /// Starts to store this node's own piece of an upload whose block is only staged. The core gets
+    /// the result like that of a download.
     fn start_storing(&self, to_store: PieceToStore) {
         let PieceToStore {
             transfer,

@@ -549,6 +549,7 @@ async fn on_trash(
     body: Payload,
     context: Data<PeerContext>,
 ) -> Result<HttpResponse, Problem> {
+    // The answer has no file contents, so it reserves no bytes for them.
     let (question, _permit) = accept_request(&request, body, &context, |_| 0).await?;
     let caller = authenticate(&request, &context)?;
     let access = context

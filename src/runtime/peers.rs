@@ -261,7 +261,7 @@ impl Peers {
         response.is_ok_and(|response| response.status() == StatusCode::NO_CONTENT)
     }
 
-    /// Makes a call about a member's trash.
+    /// Asks `member` a question about its trash, and validates the entries in its answer.
     pub async fn ask_about_trash(
         &self,
         member: &Member,
@@ -299,7 +299,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Returns whether a new connection to a node can be opened, and closes it again.
+    /// Returns whether the node `from`, which is this one, can open a new connection to the node
+    /// `to`. The connection is closed again.
     pub async fn can_connect(&self, from: NodeId, to: &Target) -> bool {
         let Ok(url) = url(from, to, "/").parse() else {
             return false;

@@ -75,7 +75,8 @@ impl AsyncRead for BufferedSocket {
             let should_read_ahead = self.is_flowing && room < self.limit / 2;
             if !should_read_ahead {
                 ready!(Pin::new(&mut self.socket).poll_read(context, buffer))?;
-                self.is_flowing = room - buffer.remaining() >= LONG_READ;
+                let length = room - buffer.remaining();
+                self.is_flowing = length >= LONG_READ;
                 return Poll::Ready(Ok(()));
             }
 

@@ -81,10 +81,12 @@ impl Changes {
             self.feed.announce(event);
         }
         for hash in news.blocks {
+            // `news` names the blocks that may have arrived. Only those that did are announced.
             if store.holds(hash) != Ok(true) {
                 continue;
             }
-            let keys = store.referrers(hash, KeyHash(0), MAX_ANNOUNCED_BLOBS);
+            let from_first = KeyHash(0);
+            let keys = store.referrers(hash, from_first, MAX_ANNOUNCED_BLOBS);
             for key in keys.unwrap_or_default() {
                 if self.is_of_interest(key.blob) {
                     self.feed.announce(holder_event(key.blob, self.me));

@@ -279,7 +279,8 @@ impl Handle {
             return self.submit(write, generation).await;
         }
         match self.submit(write.clone(), generation).await {
-            // The bucket has become eventual during the upload, so this node needs the bytes.
+            // Only an ordered write can leave its block staged. The bucket has changed to eventual
+            // consistency during the upload, so store the block here, and try again.
             Err(WriteError::NotHere(hash)) => {
                 let storing = self.store.store_staged(hash, Piece::Whole);
                 Box::pin(storing)
@@ -386,8 +387,8 @@ impl Handle {
     }
 
     /// Asks in the background for a repair round of a block that an upload or a push may have
-    /// stored, although no write has followed. The store keeps such a block if any record names it,
-    /// even if this node is no replica. The round hands it off.
+    /// stored without a write following it. The store keeps such a block if any record names it,
+    /// even if this node is no replica. The round then hands it off.
     pub fn reconsider_later(&self, hash: ContentHash, tasks: &Tasks) {
         // The store itself deletes a block that no record names.
         if self.store.names(hash) == Ok(None) {
@@ -395,6 +396,7 @@ impl Handle {
         }
         let handle = self.clone();
         drop(tasks.spawn(async move {
+            // The round sees only what is committed.
             if handle.store.await_commit().await.is_ok() {
                 // The error can be ignored: if the core has stopped, the next one checks all
                 // blocks.

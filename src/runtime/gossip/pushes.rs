@@ -114,9 +114,9 @@ impl Body {
         None
     }
 
-    /// Streams the next `remaining` bytes, and subtracts each chunk's length from `remaining`. So
-    /// that is above zero afterwards if the body has ended early, or the stream was dropped.
-    fn take(&mut self, remaining: &mut u64) -> impl Stream<Item = Bytes> {
+    /// Streams the next `remaining` bytes, and subtracts each chunk's length from `remaining`. If
+    /// the body ends early or the stream is dropped, `remaining` has the number of unread bytes.
+    fn stream_counting_down(&mut self, remaining: &mut u64) -> impl Stream<Item = Bytes> {
         stream::unfold((self, remaining), async |(body, remaining)| {
             if *remaining == 0 {
                 return None;
@@ -193,10 +193,13 @@ impl Received {
     ) -> Result<(), ReceiveError> {
         let store = &context.store;
         let pieces = request.pieces();
+        // Keep this node from fetching the blocks that are about to arrive. A guest must not be
+        // able to delay a fetch.
         if is_trusted {
             let with_bytes = pieces.iter().filter(|piece| piece.has_bytes);
             self.expected = with_bytes.map(|it| store.expect_push(it.hash)).collect();
         }
+        // Without an admitted sender, all bytes are skipped.
         let sender = admitted_sender(request, caller, is_trusted, context).await;
 
         for (index, piece) in request.pieces_mut().into_iter().enumerate() {
@@ -207,7 +210,8 @@ impl Received {
             // The core sees `has_bytes` only for the pieces that were stored.
             piece.has_bytes = false;
             if let Some(sender) = sender {
-                let receiving = store.receive_push(sender, *piece, body.take(&mut remaining));
+                let receiving =
+                    store.receive_push(sender, *piece, body.stream_counting_down(&mut remaining));
                 match Box::pin(receiving).await {
                     Ok(stored) => {
                         piece.has_bytes = true;
@@ -220,9 +224,9 @@ impl Received {
                     Err(error) => return Err(error),
                 }
             }
-            // Skip the bytes that were not stored. A sender reads no answer before it has sent
-            // everything.
-            body.take(&mut remaining).count().await;
+            // Read and discard the bytes that were not stored, because a sender reads no answer
+            // before it has sent everything.
+            body.stream_counting_down(&mut remaining).count().await;
             if remaining > 0 {
                 return Err(ReceiveError::Ended);
             }
@@ -273,6 +277,7 @@ impl Received {
                 }
                 self.mark_failures(&mut pins.states);
             }
+            // The push of a plain write. `self` protects its pieces until it is dropped.
             Ok(_) => drop(threads::spawn(async move {
                 sleep(RECORD_WAIT).await;
                 drop(self);
@@ -282,9 +287,9 @@ impl Received {
         answer
     }
 
-    /// Replaces the states of the pieces that could not be stored, unless this node has the whole
-    /// block. A shard that the core reports as held does not count, because it may be the very one
-    /// that conflicts with the pushed shard.
+    /// Sets the `states` of the pieces that could not be stored to their failures, unless this node
+    /// has the whole block. A shard that the core reports as held is no such excuse, because it may
+    /// be the very one that conflicts with the pushed shard.
     fn mark_failures(&self, states: &mut [PinState]) {
         for &(index, failure) in &self.failed {
             if let Some(state) = states.get_mut(index)

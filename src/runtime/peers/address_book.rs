@@ -80,7 +80,9 @@ impl Entry {
 
 impl AddressBook {
     /// Returns the addresses of `name`. `look_up` asks DNS for them, and may outlast this call.
-    /// Fails only if the name is not remembered, and that lookup fails.
+    ///
+    /// For a remembered name, this waits until the lookup is [`LOOKUP_WAIT`] old, and then makes do
+    /// with the earlier addresses. For any other name, it returns the result of the lookup.
     pub(super) async fn resolve(
         &self,
         name: &str,
@@ -143,6 +145,8 @@ impl AddressBook {
             return;
         };
         if addresses.is_empty() {
+            // The addresses no longer count as confirmed. Only the first failure in a row is
+            // logged.
             if entry.confirmed.take().is_some() {
                 tracing::warn!(
                     name,
@@ -163,7 +167,8 @@ impl AddressBook {
     }
 
     /// Remembers `name` from now on, because the expected node has answered at one of its
-    /// `addresses`.
+    /// `addresses`. Does nothing if the name is an IP address, is remembered already, or finds no
+    /// room after the unused names were dropped.
     pub(super) fn on_connected(&self, name: &str, addresses: Vec<SocketAddr>) {
         let is_literal = name.parse::<SocketAddr>().is_ok();
         if is_literal {

@@ -147,8 +147,9 @@ impl Dialer {
                 Ok(stream)
             }
             Err(error) if resolved.is_current => Err(error),
-            // The address may be outdated, so hide the error. If it were `AnotherNode`, the core
-            // would conclude that the expected node was replaced, although it may only have moved.
+            // DNS has not confirmed the address, so replace the error. If it were `AnotherNode`,
+            // the core would conclude that the expected node was replaced, although it may only
+            // have moved.
             Err(_) => Err(io::Error::new(
                 io::ErrorKind::HostUnreachable,
                 "the node's name does not resolve, and it is not at its last address",

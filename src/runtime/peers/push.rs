@@ -60,6 +60,7 @@ struct Progress {
 impl Push {
     /// Opens the blocks whose bytes go with `request`, so that they outlast their uploads.
     pub fn new(store: &Store, target: Target, request: Envelope<Request>) -> Self {
+        // There is one entry for each piece: `None` if its bytes are not wanted, or not here.
         let mut sources = Vec::new();
         for piece in request.body.pieces() {
             let source = piece.has_bytes.then(|| store.push_source(piece.block()));
@@ -121,6 +122,7 @@ async fn call(
         pace: Pace::start(),
         last_chunk_at: begun,
     }));
+    // Each chunk that the connection takes counts as progress, which `stalled` watches.
     let counted = Rc::clone(&progress);
     let chunks = chunks.inspect_ok(move |chunk| counted.set(counted.get().after(chunk)));
     let response = tokio::select! {
@@ -162,6 +164,7 @@ async fn body(
     let mut message = request.unnamed().encode();
     message.push(b'\n');
     length += message.len() as u64;
+    // The bytes of all pieces in a row, cut into chunks of limited size.
     let bytes = stream::iter(streams).flatten().map_ok(slices).try_flatten();
     let chunks = stream::iter([Ok(message.into())]).chain(bytes);
     (length, chunks.boxed_local())
@@ -184,6 +187,7 @@ impl Progress {
 
 /// Waits until a push of `length` bytes has stalled, or has fallen below the minimum rate.
 async fn stalled(progress: &Cell<Progress>, length: u64) {
+    // While the sockets send what they have buffered, they take no chunk. That is no stall.
     let buffered = usize::try_from(length).map_or(BUFFERED, |length| length.min(BUFFERED));
     let longest_pause = IDLE + transfer_time(buffered);
     loop {

@@ -228,7 +228,8 @@ impl RemoteBlock {
             return Some(Vec::new());
         }
         let block = self.block;
-        // This node's own shard has to outlast an overwrite as long as those of the other holders.
+        // If the file is overwritten, the other holders keep their shards while a peer asks for
+        // them. This node's own shard must stay as long, so count this read as such a request.
         self.shards.store.on_peer_request(block.hash);
 
         let wanted = range.clone();

@@ -154,8 +154,9 @@ impl RemoteReader {
         }
     }
 
-    /// Takes the next part that has arrived, if `rest` begins with it. Otherwise drops all parts,
-    /// because the reader was opened for another range.
+    /// Takes the next part that has arrived, if it is the beginning of `rest`, the range that
+    /// remains to be read. A part that does not fit means that the reader was opened for another
+    /// range, so all parts are then dropped.
     fn take_part(&mut self, rest: &Range<u64>) -> Option<Bytes> {
         let bytes = self.parts.pop_front()?;
         let end = self.offset + bytes.len() as u64;
@@ -238,6 +239,7 @@ impl Chunk {
 /// two chunks share would be fetched twice.
 fn end_of_chunk(start: u64, size: u64) -> u64 {
     let end = start + size;
+    // The number of the stripe in which the byte at `end` lies.
     let stripe_at_end = Stripe::covering(&(end..end)).start;
     let boundary = Stripe::start_of(stripe_at_end);
     if boundary > start { boundary } else { end }

@@ -230,17 +230,17 @@ impl Transfers {
         })
     }
 
-    /// Sends the order that `order` makes to a worker, and waits for its result. Returns `failed`
-    /// if the worker is gone.
+    /// Sends an order to the least busy worker, and waits for its result. `make_order` builds the
+    /// order around the channel for that result. Returns `failed` if the worker is gone.
     fn ask_worker<T, F: FnOnce(oneshot::Sender<T>) -> TransferOrder>(
         &self,
         failed: T,
-        order: F,
+        make_order: F,
     ) -> impl Future<Output = T> + use<T, F> {
         let orders = self.shortest_queue();
         async move {
             let (sender, receiver) = oneshot::channel();
-            if orders.send(order(sender)).await.is_err() {
+            if orders.send(make_order(sender)).await.is_err() {
                 return failed;
             }
             receiver.await.unwrap_or(failed)

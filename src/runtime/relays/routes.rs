@@ -131,7 +131,8 @@ pub struct Routes {
 }
 
 impl Routes {
-    /// Returns routes that reach every member directly.
+    /// Returns routes that know no relays, and so try only the direct path to a member. They share
+    /// the address book with these.
     pub(crate) fn without_relays(&self) -> Self {
         Self {
             address_book: self.address_book.clone(),

@@ -56,10 +56,12 @@ pub(crate) async fn authenticate_plain_key(
 
 impl AccessCheck {
     /// Returns the secret of the access key with which the request claims to be signed, and
-    /// remembers the key. An invalid id counts as a failed login.
+    /// remembers the key. Fails if the key is invalid. At a locked node, an unknown id also counts
+    /// as a failed login.
     pub(crate) async fn secret_of(&self, key_id: &str) -> Result<SecretKey, ApiError> {
         let service = &self.request.service;
         let is_temporary = is_temporary_id(key_id);
+        // The service finds a temporary key by its id and its session token together.
         let full_id = match self.session_token() {
             Some(token) if is_temporary => format!("{key_id}/{token}"),
             Some(_) | None => key_id.to_owned(),
@@ -74,7 +76,9 @@ impl AccessCheck {
                 note(http, |details| {
                     details.rejected_key = service.loggable_id(key_id);
                 });
-                Box::pin(service.on_invalid(reason, sender_of(http), None)).await;
+                // No key was found, so this is no guess at the secret of a particular one.
+                let guessed_key = None;
+                Box::pin(service.on_invalid(reason, sender_of(http), guessed_key)).await;
                 if is_temporary {
                     return Err(invalid_token_error(reason));
                 }

@@ -112,10 +112,10 @@ async fn assume_role(
     if !service.accepts_secrets_from(Transport::of(&request.http).plain_from) {
         return Err(Denial::Plain.into());
     }
-    // Mark the request first, so that a refusal is recorded too.
-    audit(request, None);
-    // Some clients demand a `RoleArn`, so any other is accepted. But whoever names a real role
-    // expects its rights, which may be fewer than those of the key.
+    // Mark the request before a key is issued, so that a refusal is recorded too.
+    mark_for_audit(request, None);
+    // Some clients demand a `RoleArn`, so one that names no existing role is ignored. But whoever
+    // names a real role expects its rights, which may be fewer than those of the key.
     if let Some(role) = parameters.get("RoleArn").and_then(|arn| role_in(arn).ok())
         && service.identities()?.roles.contains_key(role)
     {
@@ -128,7 +128,7 @@ async fn assume_role(
         .assume_own_rights(principal, access.key_id(), parameters.terms()?)
         .await
         .map_err(sts_error)?;
-    audit(request, Some(key.id.clone()));
+    mark_for_audit(request, Some(key.id.clone()));
     let name = service
         .public_id_of(&principal.identity)
         .unwrap_or_default();
@@ -151,14 +151,14 @@ async fn assume_role_with_web_identity(
 
     let roles = Vec::from_iter(subject.roles.into_keys()).join(",");
     let name = subject.name.escape_debug().to_string();
-    audit(request, Some(format!("{} for {name} as {roles}", key.id)));
+    mark_for_audit(request, Some(format!("{} for {name} as {roles}", key.id)));
     // The name is `PROVIDER:SUBJECT`.
-    let (_, subject) = name.split_once(':').unwrap_or_default();
+    let (_, name_at_provider) = name.split_once(':').unwrap_or_default();
     Ok(format!(
         "{}{}<SubjectFromWebIdentityToken>{}</SubjectFromWebIdentityToken>",
         credentials_xml(&key),
         assumed_user_xml(&key, &format!("assumed-role/{roles}/{name}")),
-        Text(subject)
+        Text(name_at_provider)
     ))
 }
 
@@ -188,8 +188,8 @@ async fn authenticate(
 ) -> Result<Principal, ApiError> {
     let request = &access.request;
     let digest = Sha256Digest(Sha256::digest(&body).into()).to_string();
-    // Without this header, `s3s` hashes the body itself. With it, the signature covers only the
-    // header, which must therefore match.
+    // Without this header, `s3s` hashes the body itself. With it, the signature covers the header
+    // instead of the body, so the two must match, unless the body is empty.
     let covers_body = request
         .header("x-amz-content-sha256")
         .is_none_or(|signed| signed == digest || body.is_empty());
@@ -260,6 +260,7 @@ fn role_in(arn: &str) -> Result<&str, ApiError> {
     }
 }
 
+/// Returns the element that gives `key` to the client. A time in whole seconds has no fraction.
 fn credentials_xml(key: &TemporaryKey) -> String {
     format!(
         "<Credentials><AccessKeyId>{}</AccessKeyId><SecretAccessKey>{}</SecretAccessKey>\
@@ -271,6 +272,8 @@ fn credentials_xml(key: &TemporaryKey) -> String {
     )
 }
 
+/// Returns the element that says whose rights `key` has. `path` is the end of the ARN, such as
+/// `user/ID`.
 fn assumed_user_xml(key: &TemporaryKey, path: &str) -> String {
     format!(
         "<AssumedRoleUser><Arn>arn:aws:sts::{ACCOUNT}:{}</Arn><AssumedRoleId>{}</AssumedRoleId>\
@@ -281,7 +284,7 @@ fn assumed_user_xml(key: &TemporaryKey, path: &str) -> String {
 }
 
 /// Marks the request for the audit log. `issued` describes the new key, once there is one.
-fn audit(request: &Request, issued: Option<String>) {
+fn mark_for_audit(request: &Request, issued: Option<String>) {
     note(&request.http, |details| {
         details.action = Some(Action::Routine);
         details.subject = issued;
@@ -308,6 +311,7 @@ fn sts_error(error: Error) -> ApiError {
     ApiError::custom(code, http1::StatusCode::BAD_REQUEST, message)
 }
 
+/// Returns the error for a wrong parameter.
 fn invalid(why: &str) -> ApiError {
     ApiError::custom(
         "ValidationError",
