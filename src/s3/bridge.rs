@@ -193,9 +193,12 @@ pub(crate) async fn verify_signature(
     validation::check_time(&access.request)?;
     let hooks = Hooks::new(access, None);
     let request = incoming::convert(&hooks, "/".to_owned())?.map(|_| body.into());
-    let verified = two_passes::verify(new_service(&hooks), request).await;
-    match verified.map_err(|error| Error::internal(format_args!("{error:?}")))? {
+    let verdict = two_passes::verify(new_service(&hooks), request)
+        .await
+        .map_err(|error| Error::internal(format_args!("{error:?}")))?;
+    match verdict {
         Ok(accepted) if accepted.credentials.is_some() => Ok(()),
+        // `s3s` also accepts a request that has no signature.
         Ok(_) => Err(ApiError::wrong_signature()),
         Err(refusal) => Err(match code_in(&refusal).as_deref() {
             Some("SignatureDoesNotMatch") => ApiError::wrong_signature(),

@@ -97,7 +97,8 @@ impl Call {
         });
     }
 
-    /// Marks a change of the object `key` for the audit log, as [`Self::audit`] does.
+    /// Marks the request for the audit log, as a change of the object `key`. `change` has the
+    /// values that the request asks for.
     pub(super) fn audit_object(&self, bucket: &str, key: &str, change: String) {
         self.audit(change);
         note(&self.request.http, |details| {
@@ -105,7 +106,8 @@ impl Call {
         });
     }
 
-    /// Marks the request as a change of the settings of `bucket`. Call it before the change.
+    /// Marks the request for the audit log, as a change of the settings of `bucket`. Call it before
+    /// the change.
     fn audit_settings(&self, bucket: &str) {
         note(&self.request.http, |details| {
             details.action = Some(request::Action::Admin);
@@ -297,6 +299,7 @@ pub(super) async fn delete_bucket(
     let is_dry_run = false;
     let name = &input.bucket;
     let result = Box::pin(call.service.remove_bucket(&consent, name, is_dry_run)).await;
+    // Note the accepted consequences even if the removal has failed.
     call.note_consequences(&consent);
     result?;
     Ok(empty())

@@ -273,7 +273,7 @@ impl<'a> BodyVerifier<'a> {
         let sha256 = call
             .request
             .header(CONTENT_SHA256)
-            .filter(|value| is_sha256(value));
+            .filter(|value| is_sha256_hex(value));
         Self::admit(call, declared_length, sha256, default_algorithm).await
     }
 
@@ -312,11 +312,12 @@ impl<'a> BodyVerifier<'a> {
         })
     }
 
-    /// Returns the bytes of the request's own body, which `s3s` offers as `decoded`. An absent body
-    /// is empty.
+    /// Returns the bytes of the request's body. Normally these come from `decoded`, the stream that
+    /// `s3s` offers. An absent body is empty.
     ///
-    /// A body with a declared SHA-256 needs no decoding, and `s3s` would hash it on this thread. So
-    /// it is read directly, and [`Self::finish`] compares the digest.
+    /// If the request declares the SHA-256 of its body, the raw body is read instead. Such a body
+    /// needs no decoding, and `s3s` would hash it on this thread. [`Self::finish`] then compares
+    /// the digest.
     pub(super) fn request_body(
         &self,
         decoded: Option<StreamingBlob>,
@@ -410,7 +411,7 @@ impl<'a> BodyVerifier<'a> {
 }
 
 /// Returns whether `text` is a SHA-256 in lowercase hexadecimal digits, as SigV4 demands.
-fn is_sha256(text: &str) -> bool {
+fn is_sha256_hex(text: &str) -> bool {
     text.len() == 64
         && text
             .bytes()

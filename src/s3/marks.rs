@@ -70,5 +70,6 @@ pub(super) fn is_for_sts(request: &HttpRequest) -> bool {
         media_type.starts_with(b"application/x-www-form-urlencoded")
     });
     let has_action = parameters(request).any(|(name, _)| name == "Action");
+    // If the host name has a bucket, `/` is that bucket, and not the root of the endpoint.
     (is_url_encoded || has_action) && bucket_in_host(request).is_none()
 }

@@ -76,7 +76,8 @@ pub(super) async fn create_multipart_upload(
         checksum_type: input.checksum_type,
         ..Default::default()
     };
-    Ok(S3Response::with_headers(output, confirmation(is_encrypted)))
+    let encryption_headers = confirmation(is_encrypted);
+    Ok(S3Response::with_headers(output, encryption_headers))
 }
 
 /// Returns the algorithm and the type of the checksum that a CreateMultipartUpload asks for, if

@@ -492,17 +492,14 @@ pub(super) async fn get_object_attributes(
             .flat_map(|line| line.as_str().split(','))
             .any(|requested| requested.trim() == name)
     };
+    let size = payload.size.try_into().ok();
     let attributes = dto::GetObjectAttributesOutput {
         e_tag: is_requested("ETag").then(|| etag_of(payload)),
         checksum: checksum.filter(|_| is_requested("Checksum")),
         object_parts: object_parts.filter(|_| is_requested("ObjectParts")),
         storage_class: is_requested("StorageClass")
             .then(|| dto::StorageClass::from_static("STANDARD")),
-        object_size: payload
-            .size
-            .try_into()
-            .ok()
-            .filter(|_| is_requested("ObjectSize")),
+        object_size: size.filter(|_| is_requested("ObjectSize")),
         ..Default::default()
     };
 

@@ -93,6 +93,7 @@ impl Call {
         }
         let written = result?;
 
+        // Without an id in the request, the response names the current version that was changed.
         let mut response = empty();
         if let Some(id) = version.or_else(|| self.id_if_current(&written)) {
             set_version_id(&mut response.headers, &bucket.config, id);

@@ -220,8 +220,8 @@ impl Remark {
 }
 
 impl Rules {
-    /// Parses the texts of the [`RULE_FILES`]. Fails with an error, which starts with the
-    /// file and the line, as in `_headers:3:`.
+    /// Parses the texts of `_redirects` and `_headers`, in this order. Fails if either has an
+    /// error. The message starts with the file and the line, as in `_headers:3:`.
     pub fn parse(texts: &[String; 2]) -> Result<Self, String> {
         let rules = Self::parse_tolerantly(texts).map_err(|error| error.to_string())?;
         match rules.redirects.first_error() {
@@ -230,19 +230,25 @@ impl Rules {
         }
     }
 
-    /// Parses the texts of the [`RULE_FILES`], and leaves the errors of `_redirects` to
-    /// [`Redirects::error_for`]. Fails with the first error of `_headers`, which may be a password
-    /// for any path.
+    /// Parses the texts of `_redirects` and `_headers`, in this order. Wrong lines in `_redirects`
+    /// are left out, and [`Redirects::error_for`] reports them to the requests that they may
+    /// concern. A wrong line in `_headers` is an error, because it may have been meant to set a
+    /// password for any path.
     pub fn parse_tolerantly(texts: &[String; 2]) -> Result<Self, RuleError> {
-        let [_, file] = RULE_FILES;
+        let [_, headers_file] = RULE_FILES;
         let [redirects_text, headers_text] = texts;
 
         let mut remarks = Vec::new();
         let headers = HeaderRules::parse(headers_text, &mut remarks);
         if let Some(Remark { line, why, .. }) = remarks.into_iter().find(|it| it.is_error) {
-            return Err(RuleError { file, line, why });
+            return Err(RuleError {
+                file: headers_file,
+                line,
+                why,
+            });
         }
-        let redirects = Redirects::parse(redirects_text, &mut Vec::new());
+        let mut ignored_remarks = Vec::new();
+        let redirects = Redirects::parse(redirects_text, &mut ignored_remarks);
         Ok(Self { redirects, headers })
     }
 }

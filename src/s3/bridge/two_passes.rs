@@ -87,6 +87,8 @@ pub(super) async fn verify(
     mut service: S3ServiceBuilder,
     request: HttpRequest,
 ) -> Result<Result<S3Request<Body>, HttpResponse>, HttpError> {
+    // `s3s` calls this route in place of an operation, and only after it has accepted the request.
+    // The route just keeps the request.
     let first_pass = FirstPass::default();
     service.set_route(first_pass.clone());
     let response = service.build().call(request).await?;

@@ -20,8 +20,11 @@ use crate::request::Call;
 use crate::response::{OperationResult, set_header};
 
 impl Call {
-    /// Returns the bucket `name` for a dry run: the stored one or a new one, with the settings in
-    /// `header` applied. Fails unless the client is an admin of that bucket.
+    /// Returns the bucket `name` as a dry run should see it: the stored bucket, or a new one that
+    /// is not stored. Fails unless the client is an admin of that bucket.
+    ///
+    /// `header` is the value of [`DRY_RUN_HEADER`]. It has the settings that earlier requests of
+    /// the dry run would have made, as JSON, or `null`. These replace the bucket's own.
     pub(crate) async fn admit_dry_run(&self, header: &str, name: &str) -> Result<Bucket, ApiError> {
         let service = &self.service;
         service.authorize_private(&self.principal, Action::Admin, Resource::Bucket(name))?;
@@ -37,8 +40,9 @@ impl Call {
         Ok(bucket)
     }
 
-    /// Checks a change of the settings of `bucket`, and responds with the settings that the next
-    /// request of the dry run should assume.
+    /// Checks `change` to the settings of `bucket`, without storing it. The response has the
+    /// changed settings in [`DRY_RUN_HEADER`], for the client to send with the next request of the
+    /// dry run.
     pub(super) fn check_configure<T: Default>(
         &self,
         bucket: &Bucket,

@@ -38,7 +38,7 @@ pub(crate) fn is_requested(request: &Request) -> bool {
     request.header_or_query(HEADER).is_some()
 }
 
-/// Refuses the read of an object that asks for encryption, as S3 does.
+/// Refuses a read request that has the header which asks for encryption, as S3 does.
 pub(crate) fn check_read(request: &Request) -> Result<(), ApiError> {
     if is_requested(request) {
         return Err(api_error!(

@@ -80,16 +80,18 @@ impl ErrorDetails {
     /// Inserts the elements into `xml`, which is the document that `s3s` has written for the error
     /// `code`.
     pub(crate) fn insert_into(mut self, code: &str, xml: &str) -> String {
+        // `s3s` may report this error without a message.
         if code == "SignatureDoesNotMatch" && !xml.contains("<Message>") {
             self.push("Message", Some(WRONG_SIGNATURE));
         }
         // S3 ends the document with the request's id. The errors of `s3s` itself have none.
-        let end = if xml.contains("<RequestId>") {
+        let next_tag = if xml.contains("<RequestId>") {
             "<RequestId>"
         } else {
             "</Error>"
         };
-        xml.replacen(end, &(self.0 + end), 1)
+        let Self(elements) = self;
+        xml.replacen(next_tag, &format!("{elements}{next_tag}"), 1)
     }
 }
 

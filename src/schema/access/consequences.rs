@@ -96,8 +96,11 @@ pub struct Unconfirmed {
 impl Unconfirmed {
     /// Returns the message for a client that has not confirmed the list.
     pub fn explain(&self) -> String {
-        let mut texts = Vec::from_iter(self.consequences.iter().take(10).map(|it| &*it.text));
-        if self.consequences.len() > texts.len() {
+        const MAX_LISTED: usize = 10;
+        // Each text begins with a verb, and continues a sentence that begins with "it".
+        let listed = self.consequences.iter().take(MAX_LISTED);
+        let mut texts = Vec::from_iter(listed.map(|it| it.text.as_str()));
+        if self.consequences.len() > MAX_LISTED {
             texts.push("does more");
         }
         format!(

@@ -50,7 +50,7 @@ pub struct AssumedSettings {
 }
 
 impl AssumedSettings {
-    /// Takes these settings from `config`.
+    /// Returns those settings of `config` that a dry run passes from one request to the next.
     pub fn of(config: &BucketConfig) -> Self {
         Self {
             versioning: config.versioning,

@@ -170,8 +170,8 @@ impl Spellings {
     }
 }
 
-/// Returns a key, or the prefix of one, as a pattern reads it: in lowercase, and without empty
-/// segments and `.`.
+/// Returns a key, or the prefix of one, in the form in which patterns compare it: in lowercase, and
+/// without empty segments and `.`. It keeps a final slash, but never begins with one.
 pub fn folded_key(key: &str) -> String {
     let mut folded = join_segments(fold_case(key).split('/'));
     if key.ends_with('/') {

@@ -93,8 +93,9 @@ impl Proxy {
 }
 
 impl WrongLine {
-    /// Describes a line that may be meant to protect any path.
-    fn new(line: usize, why: String) -> Self {
+    /// Describes a wrong line about which nothing else is known. To be safe, it counts as a line
+    /// that was meant to protect all paths.
+    fn for_all_paths(line: usize, why: String) -> Self {
         let [file, _] = RULE_FILES;
         Self {
             error: RuleError { file, line, why },
@@ -105,15 +106,17 @@ impl WrongLine {
 }
 
 impl Redirects {
-    /// Parses a `_redirects` file, and adds its errors and warnings to `remarks`. Lines with errors
-    /// are left out.
+    /// Parses a `_redirects` file, and adds its errors and warnings to `remarks`. A line with an
+    /// error makes no rule, but is remembered for [`Self::error_for`].
     pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
         let mut redirects = Self::default();
         for (index, (number, line)) in rule_lines(text).enumerate() {
             if index == MAX_RULES {
                 let why = format!("a site can have at most {MAX_RULES} redirects");
                 remarks.push(Remark::error(number, why.clone()));
-                redirects.wrong_lines.push(WrongLine::new(number, why));
+                redirects
+                    .wrong_lines
+                    .push(WrongLine::for_all_paths(number, why));
                 break;
             }
             match Rule::parse(line) {
@@ -128,8 +131,9 @@ impl Redirects {
                     let first_word = line.split_whitespace().next().unwrap_or_default();
                     redirects.wrong_lines.push(WrongLine {
                         from: Pattern::parse(first_word).ok(),
+                        // `!` marks a forced rule, `=` a condition, and `:` a misplaced header.
                         may_protect: line.contains(['!', '=']) || first_word.ends_with(':'),
-                        ..WrongLine::new(number, why)
+                        ..WrongLine::for_all_paths(number, why)
                     });
                 }
             }
@@ -142,14 +146,17 @@ impl Redirects {
         self.wrong_lines.first().map(|line| &line.error)
     }
 
-    /// Returns the error of a line that was left out, and may have been meant for this request: it
-    /// may protect the path, or the other lines have found no `route`.
+    /// Returns the error of the first wrong line that may have been meant for this request. `route`
+    /// is what the valid lines have found for it.
+    ///
+    /// A wrong line counts only if it may keep visitors from a file, or if `route` leads nowhere.
+    /// Its pattern must also match the request, or be unreadable.
     pub fn error_for(&self, request: &VisitorRequest<'_>, route: &Route) -> Option<&RuleError> {
         let parsed = LazyCell::new(|| ParsedRequest::new(request));
         for line in &self.wrong_lines {
-            if (line.may_protect || *route == Route::NotFound)
-                && (line.from.as_ref()).is_none_or(|from| from.matches(parsed.url()).is_some())
-            {
+            let could_matter = line.may_protect || *route == Route::NotFound;
+            let is_match = |from: &Pattern| from.matches(parsed.url()).is_some();
+            if could_matter && line.from.as_ref().is_none_or(is_match) {
                 return Some(&line.error);
             }
         }
