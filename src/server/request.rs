@@ -138,6 +138,7 @@ impl Details {
 
 /// Calls `on_abandoned` if the request still has that callback and an `action`.
 impl Drop for Details {
+    /// Reports an audited request whose client has left, so that its action is not lost.
     fn drop(&mut self) {
         if self.action.is_some()
             && let Some(OnAbandoned(report)) = self.on_abandoned.take()
@@ -301,10 +302,10 @@ fn attach_details(request: &ServiceRequest, id: Option<String>) {
     let no_proxies = TrustedProxies::default();
     let proxies = request.app_data().unwrap_or(&no_proxies);
     let address = proxies.client_of(request.head());
-    // The requests of peers have no id. They may pass on the headers of a visitor.
-    if id.is_some()
-        && let Some(untrusted) = request.app_data::<UntrustedProxies>()
-    {
+    // Only the requests of other nodes have no id. A node may pass on the forwarding headers of a
+    // visitor, and must not be taken for an untrusted proxy because of that.
+    let is_from_node = id.is_none();
+    if !is_from_node && let Some(untrusted) = request.app_data::<UntrustedProxies>() {
         untrusted.observe(request.head(), proxies);
     }
     let connection = request.conn_data::<Rc<Connection>>();
@@ -317,7 +318,8 @@ fn attach_details(request: &ServiceRequest, id: Option<String>) {
     details.id = id;
     details.sender = sender;
     request.extensions_mut().insert(details);
-    identify(request.request(), Client::at(address), None);
+    let anonymous = Client::at(address);
+    identify(request.request(), anonymous, None);
 }
 
 /// Logs a request, counts it in the metrics, and returns its entry in the traffic statistics.

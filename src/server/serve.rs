@@ -429,6 +429,7 @@ impl Accepted {
             let length = slices.iter().map(|slice| slice.len()).sum();
             return pipeline.interim.intercept(context, length);
         }
+        // `gather` returns how many bytes it has put into the buffer.
         match self.stream.gather(slices) {
             // The stream has no such buffer, or that is full.
             Ok(0) => {
@@ -489,7 +490,7 @@ impl AsyncRead for Accepted {
                 {
                     flushed?;
                 }
-                stream.set_read_ahead(connection.read_ahead.for_http2());
+                stream.set_read_ahead(connection.read_ahead.http2_buffer_size());
                 ready!(Pin::new(stream).poll_read(context, buffer))?;
                 if !frames.on_read(&buffer.filled()[start..]) {
                     return Poll::Ready(Err(io::Error::other(

@@ -111,8 +111,8 @@ impl WriteQueue {
         Self(Arc::new(Mutex::new(Scheduler::new(slots, Instant::now()))))
     }
 
-    /// Waits for the turn of an upload that has announced so many `bytes`, or 0 if its length is
-    /// unknown.
+    /// Waits for the turn of an upload, and returns its ticket. `bytes` is its announced length, or
+    /// 0 if that is unknown. Fails if the upload is refused, or if its client gives up.
     pub async fn enter(&self, uploader: Uploader, bytes: u64) -> Result<Ticket, Shed> {
         let entered = Instant::now();
         let claim = Claim::turn(uploader.client, bytes);
@@ -131,6 +131,8 @@ impl WriteQueue {
         Ok(Ticket(Some(Arc::new(admitted))))
     }
 
+    /// Returns a handle with the id for a new claim. It holds no places until [`Self::wait`] has
+    /// succeeded for it.
     fn new_place(&self) -> Place {
         Place {
             queue: self.clone(),
@@ -152,6 +154,8 @@ impl WriteQueue {
             // Pausing for as long as the claim has waited so far doubles that time in each round.
             let pause = entered.elapsed().clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             if let Ok(granted) = timeout(pause, &mut grant).await {
+                // The channel closes only if the scheduler has dropped the claim without granting
+                // it.
                 return granted.map_err(|_| Shed::Overload);
             }
             let has_left = departure.is_half_closed();
@@ -166,7 +170,8 @@ impl WriteQueue {
 }
 
 impl Ticket {
-    /// Notes that so many `bytes` have arrived, which shows that the node is busy.
+    /// Notes that so many `bytes` of the upload have arrived. While enough bytes arrive, the node
+    /// counts as busy, and lets slow uploads keep their places for longer.
     pub fn on_bytes(&self, bytes: usize) {
         if let Some(admitted) = &self.0
             && let Some(place) = &*admitted.place.lock()
@@ -184,10 +189,11 @@ impl Ticket {
         };
         let queue = &admitted.queue;
         let claim = Claim::block(admitted.uploader.client, bytes);
+        // The ticket has no claim left if an earlier block has taken it along.
         let place = self.take_place().unwrap_or_else(|| queue.new_place());
         let began = Instant::now();
-        let is_still_held = queue.0.lock().convert(place.id, claim, began);
-        if !is_still_held {
+        let has_places = queue.0.lock().reuse_for_block(place.id, claim, began);
+        if !has_places {
             queue
                 .wait(&place, claim, &admitted.uploader.departure)
                 .await?;
@@ -196,6 +202,7 @@ impl Ticket {
             admitted.has_waited.store(true, Ordering::Relaxed);
         }
         if admitted.is_abandoned() {
+            // Merely dropping `place` would count as a finished write, and adjust the limit.
             queue.0.lock().cancel(place.id);
             return Err(Shed::Abandoned);
         }

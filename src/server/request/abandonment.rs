@@ -21,6 +21,8 @@ struct Pending<'a> {
 /// Waits for the `response` to `request`. If the client leaves first, the request is logged and
 /// counted with the status 499.
 pub async fn unless_abandoned<T>(request: &HttpRequest, response: impl Future<Output = T>) -> T {
+    // If the client leaves, this future is dropped while it waits. Dropping `pending` then reports
+    // the request.
     let mut pending = Pending {
         request,
         start: Instant::now(),

@@ -11,7 +11,8 @@ const MAX_HEADERS: usize = 30;
 /// What is percent-encoded in a header, besides all that is not ASCII.
 const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
 
-/// Adds a header for each of the first `consequences`, and one that counts the rest.
+/// Adds one header for each of the `consequences`, up to [`MAX_HEADERS`] and [`MAX_BYTES`]. If some
+/// do not fit, a last header says how many.
 pub(super) fn add_headers(headers: &mut HeaderMap, consequences: &[Consequence]) {
     let mut bytes = 0;
     for (index, consequence) in consequences.iter().enumerate() {

@@ -115,11 +115,11 @@ impl TrustedProxies {
             return None;
         }
         let headers = &request.headers;
-        let named = hops(headers, header::X_FORWARDED_FOR.as_str())
+        let named_addresses = hops(headers, header::X_FORWARDED_FOR.as_str())
             .chain(hops(headers, "x-real-ip"))
             .map(parse_hop)
             .chain(hops(headers, header::FORWARDED.as_str()).map(forwarded_for));
-        for hop in named {
+        for hop in named_addresses {
             let address = hop?;
             if address != client && !self.trusts(address) {
                 return None;
@@ -166,7 +166,8 @@ struct Forwarded {
 }
 
 impl UntrustedProxies {
-    /// Counts a request if its peer names another client, and is not `trusted` to.
+    /// Counts a request that seems to come from a reverse proxy which is missing from `trusted`: it
+    /// has a forwarding header, and its peer is on this machine or in a private network.
     pub(crate) fn observe(&self, request: &RequestHead, trusted: &TrustedProxies) {
         let headers = &request.headers;
         if !headers.contains_key(header::X_FORWARDED_FOR)
@@ -177,6 +178,8 @@ impl UntrustedProxies {
         let Some(peer) = request.peer_addr.map(|peer| peer.ip().to_canonical()) else {
             return;
         };
+        // Anybody on the internet can send such a header, so it means nothing from a public
+        // address.
         if trusted.trusts(peer) || !(peer.is_loopback() || is_private(peer)) {
             return;
         }

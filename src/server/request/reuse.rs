@@ -62,7 +62,8 @@ pub fn invite(request: &HttpRequest) {
 /// must depend only on the request's URL and its `Accept` headers, on the table of sites, on the
 /// records passed to [`depend_on`], and on what the source checks.
 pub fn offer(request: &HttpRequest, make_source: impl FnOnce() -> Option<Box<dyn BodySource>>) {
-    if request.extensions().contains::<ReuseOffer>() {
+    let is_invited = request.extensions().contains::<ReuseOffer>();
+    if is_invited {
         let source = make_source();
         update(request, |offer| offer.source = source);
     }
@@ -91,8 +92,9 @@ pub fn on_header_replaced(response: &mut HttpResponse, name: &HeaderName) {
     }
 }
 
-/// Removes and returns the offer for `response`. Returns `None` if the request was not invited, if
-/// reuse was forbidden, or if a rule has set a header that the source would overwrite.
+/// Removes and returns the offer for `response`. Returns `None` if the request was not invited, or
+/// if reuse was forbidden. Also returns `None` if a rule has set a header of the response
+/// that the [`BodySource`] would overwrite on reuse.
 pub fn take(request: &HttpRequest, response: &HttpResponse) -> Option<ReuseOffer> {
     let offer = request.extensions_mut().remove::<ReuseOffer>();
     if response.extensions().contains::<HasFixedHeader>() {

@@ -46,7 +46,8 @@ impl Continue {
         let mut payload = request.take_payload();
         let mut is_first_poll = true;
         let body = stream::poll_fn(move |context| {
-            if std::mem::take(&mut is_first_poll) {
+            if is_first_poll {
+                is_first_poll = false;
                 interim.stop_withholding(State::Open);
             }
             payload.poll_next_unpin(context)
@@ -84,6 +85,7 @@ impl Continue {
         length: usize,
     ) -> Option<Poll<io::Result<usize>>> {
         match self.state.get() {
+            // `Cancelled` has the number of bytes that are still to be dropped.
             State::Open | State::Cancelled(0) => None,
             State::Withheld => {
                 self.writer.set(Some(context.waker().clone()));

@@ -145,11 +145,14 @@ impl Pipeline {
 
     /// Returns what is known about whether the client has left.
     pub(super) fn phase(&self) -> Phase {
+        // The request has been read completely, and its handler is still at work.
         let waits_for_response = self.position.get() == Position::BeforeHead
             && self.progress.get() == Progress::Answering;
         if self.has_ended.get() {
             Phase::HalfClosed
         } else if waits_for_response && self.held.borrow().len() >= MAX_HELD {
+            // So much of the next requests is held back that the socket is no longer read. A close
+            // would therefore go unnoticed.
             Phase::Unwatched
         } else {
             Phase::Open
@@ -218,9 +221,12 @@ impl Pipeline {
     /// never send its body, if a requested upgrade was refused, or if the body is not worth
     /// reading.
     fn on_response(&self, response: &mut ResponseHead, connection: &Connection) {
-        if self.interim.cancel() {
+        // A client that has asked for `100 Continue` in vain may or may not send its body.
+        let was_continue_withheld = self.interim.cancel();
+        if was_continue_withheld {
             response.set_connection_type(ConnectionType::Close);
         }
+        // The handler has taken the following bytes for an upgrade, so they are no longer parsed.
         let is_diverted = self.position.get() == Position::Diverted;
         if is_diverted && response.status != StatusCode::SWITCHING_PROTOCOLS {
             response.set_connection_type(ConnectionType::Close);

@@ -116,9 +116,10 @@ impl ReadAhead {
         Poll::Ready(Ok(()))
     }
 
-    /// Returns how many bytes an HTTP/2 connection may take from its socket at once. Its frames do
-    /// not show how much of a body will follow.
-    pub(super) fn for_http2(&self) -> usize {
+    /// Returns how many bytes an HTTP/2 connection may read from its socket in advance: one
+    /// `WINDOW` while a handler has a request body, and none otherwise. The size is fixed, because
+    /// frames do not show how much of a body will follow.
+    pub(super) fn http2_buffer_size(&self) -> usize {
         match self.body.get() {
             BodyState::Unread | BodyState::Open => WINDOW,
             BodyState::Absent | BodyState::Discarded | BodyState::Shed(_) => 0,
@@ -126,14 +127,18 @@ impl ReadAhead {
     }
 
     /// Returns the most bytes that the connection may read now, or `None` if so few request bodies
-    /// are open in this server that there is no limit. Under the limit, a connection reads one
-    /// `WINDOW` of bytes, and this is then pending until the handler has taken them.
+    /// are open in this server that there is no limit.
+    ///
+    /// Under a limit, the connection reads one window of bytes at a time, and this is pending when
+    /// the window is used up. The handler opens the next window when it has taken the bytes. A body
+    /// that is shed gets windows only until its allowance is spent.
     fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
         let are_few_open = self.open_bodies.load(Ordering::Relaxed) <= FEW_BODIES;
         let window = match self.body.get() {
             BodyState::Absent | BodyState::Open if are_few_open => return Poll::Ready(None),
             BodyState::Absent | BodyState::Unread | BodyState::Open => WINDOW,
             BodyState::Discarded => DISCARDED_AT_ONCE,
+            // The allowance is spent. The connection is about to close, so nothing wakes it.
             BodyState::Shed(0) => return Poll::Pending,
             BodyState::Shed(left) => left.min(DISCARDED_AT_ONCE),
         };
@@ -141,9 +146,9 @@ impl ReadAhead {
             return Poll::Ready(Some(window - self.bytes.get()));
         }
 
-        // The window is used up. If no handler reads a body, none would open the next window, so
-        // that happens here. The connection still yields once, so that actix-web parses what it
-        // has.
+        // The window is used up. If no handler has the body, nobody else would open the next
+        // window, so `resume` does that here and wakes the connection. Returning `Pending` once
+        // lets actix-web parse what it has.
         self.paused.set(Some(context.waker().clone()));
         match self.body.get() {
             BodyState::Absent | BodyState::Discarded => self.resume(),
@@ -175,7 +180,8 @@ impl ReadAhead {
         self.enter(BodyState::Absent);
     }
 
-    /// Notes whether the next bytes belong to a body whose request has been answered.
+    /// Notes whether the next bytes belong to a body whose request has been answered, so that they
+    /// are discarded. Does nothing while a handler has the body, or once it is shed.
     pub(super) fn set_discarding(&self, is_discarding: bool) {
         match (self.body.get(), is_discarding) {
             (BodyState::Absent, true) => self.enter(BodyState::Discarded),

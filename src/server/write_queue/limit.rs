@@ -62,6 +62,7 @@ impl Limit {
             load,
             delay,
         } = measurement;
+        // A larger block may take longer.
         let further_places = u32::try_from(places - 1).unwrap_or(u32::MAX);
         let target = TARGET + TARGET_PER_PLACE * further_places;
         // A shorter delay would make the estimate exceed `MAX_GROWTH` times the load.
@@ -70,6 +71,8 @@ impl Limit {
         let estimate = u128::from(load) * 1000 * target.as_micros() / delay.as_micros();
         let estimate = u64::try_from(estimate).unwrap_or(self.thousandths);
 
+        // A weighted average: the estimate counts for the block's places, and the old value for all
+        // others. No block has more places than the limit.
         let limit = self.places();
         let average = (self.thousandths * (limit - places) + estimate * places) / limit;
         self.thousandths = average.max(FLOOR * 1000);

@@ -155,6 +155,7 @@ impl Claim {
         }
     }
 
+    /// Returns the lane of this claim: its client's lane for small blocks, or that for large ones.
     fn lane(self) -> LaneId {
         LaneId {
             client: self.client,
@@ -164,16 +165,20 @@ impl Claim {
 }
 
 impl Lane {
-    fn waiting_for(&mut self, purpose: Purpose) -> &mut BTreeSet<ClaimId> {
+    fn waiting_claims(&mut self, purpose: Purpose) -> &mut BTreeSet<ClaimId> {
         match purpose {
             Purpose::Turn => &mut self.turns,
             Purpose::Block => &mut self.blocks,
         }
     }
 
-    /// Returns the priority of the lane's next claim, or `None` if no claim can be granted. A new
-    /// upload can be granted only if `has_slot` returns true.
-    fn next(&self, is_overloaded: bool, has_slot: impl FnOnce() -> bool) -> Option<Priority> {
+    /// Returns the priority of the lane's next claim, which contains its id. Returns `None` if no
+    /// claim can be granted. A new upload can be granted only if `has_slot` returns true.
+    fn next_priority(
+        &self,
+        is_overloaded: bool,
+        has_slot: impl FnOnce() -> bool,
+    ) -> Option<Priority> {
         let block = self.blocks.first().copied().map(Priority::Oldest);
         if self.turns.is_empty() || !has_slot() {
             return block;
@@ -183,7 +188,11 @@ impl Lane {
         } else {
             Priority::Oldest(*self.turns.first()?)
         };
-        Some(block.map_or(turn, |block| block.min(turn)))
+        // The lower priority goes first: the older claim, or under overload always the block.
+        match block {
+            Some(block) => Some(block.min(turn)),
+            None => Some(turn),
+        }
     }
 }
 
@@ -213,7 +222,7 @@ impl Scheduler {
     }
 
     /// Queues a claim, and returns the channel on which it is granted, perhaps at once. The caller
-    /// must call [`Self::check`] while it waits.
+    /// must call [`Self::check`] while it waits. Refuses a new upload if its lane is full.
     pub(super) fn add(
         &mut self,
         id: ClaimId,
@@ -225,7 +234,7 @@ impl Scheduler {
             self.refused += 1;
             return Err(Shed::Overload);
         }
-        lane.waiting_for(claim.purpose).insert(id);
+        lane.waiting_claims(claim.purpose).insert(id);
         let (grant, receiver) = oneshot::channel();
         let waiting = WaitingClaim {
             claim,
@@ -246,9 +255,11 @@ impl Scheduler {
     pub(super) fn check(&mut self, id: ClaimId, has_left: bool, now: Instant) -> Result<(), Shed> {
         self.grant_places(now);
         let Some(&WaitingClaim { claim, since, .. }) = self.waiting.get(&id) else {
+            // The claim has been granted meanwhile.
             return Ok(());
         };
         let waited = now - since;
+        // So early, a client that seems to have left may only have closed its own direction.
         if waited < LONG_ENOUGH_TO_LEAVE {
             return Ok(());
         }
@@ -256,11 +267,14 @@ impl Scheduler {
             self.release(id, now);
             return Err(Shed::Abandoned);
         }
+        // The block of an admitted upload is never refused, and a new upload not before
+        // `SHORT_WAIT`.
         if claim.purpose == Purpose::Block || waited < SHORT_WAIT {
             return Ok(());
         }
 
-        // Unlike `would_allow`, `take` makes the pool count a refusal. A slot is freed at once.
+        // This only tests for a slot, and frees it again at once. It uses `take` instead of
+        // `would_allow`, so that the pool counts a refusal.
         let has_slot = self.slots.take(claim.client, 1).is_some();
         let why = if !has_slot {
             Shed::NoSlot
@@ -274,7 +288,8 @@ impl Scheduler {
         Err(why)
     }
 
-    /// Notes that so many `bytes` have arrived for a claim.
+    /// Notes that so many `bytes` have arrived for the claim `id`. They count only if it holds
+    /// places. Each time the total reaches [`BUSY_BYTES`], the node is noted as busy.
     pub(super) fn on_bytes(&mut self, id: ClaimId, bytes: u64, now: Instant) {
         if self.granted.contains_key(&id) {
             self.arrived += bytes;
@@ -287,7 +302,7 @@ impl Scheduler {
 
     /// Lets the granted claim `id` of a new upload hold the places of its complete `block` instead.
     /// Returns false if the claim holds no places, so that the block must wait for them.
-    pub(super) fn convert(&mut self, id: ClaimId, block: Claim, now: Instant) -> bool {
+    pub(super) fn reuse_for_block(&mut self, id: ClaimId, block: Claim, now: Instant) -> bool {
         let is_held = self.remove_granted(id).is_some();
         if is_held {
             self.insert_granted(id, block, now);
@@ -385,32 +400,37 @@ impl Scheduler {
         }
     }
 
-    /// Takes back the places of slow clients, or all places if their writes hang.
+    /// Takes back the places of uploads that have been arriving for too long. If no place has
+    /// changed hands for [`STALL`], the writes hang, so this takes back all places and resets the
+    /// limit.
     fn reclaim_places(&mut self, now: Instant) {
         let is_stalled = now - self.last_change >= STALL;
         if is_stalled {
             self.limit = Limit::default();
         }
+        // A quiet node only waits for its clients, so it gives them less time.
         let is_quiet = now - self.last_busy >= QUIET;
         let time_to_receive = if is_quiet { QUIET } else { MAX_RECEIVING };
-        let mut idle = Vec::new();
+        let mut to_reclaim = Vec::new();
         for (id, granted) in &self.granted {
             let is_slow =
                 matches!(granted.work, Work::Receiving { since } if now - since >= time_to_receive);
             if is_stalled || is_slow {
-                idle.push(*id);
+                to_reclaim.push(*id);
             }
         }
-        for id in idle {
+        for id in to_reclaim {
             self.remove_granted(id);
         }
     }
 
-    /// Returns the claim that goes next, or `None` if all that wait lack a slot.
+    /// Returns the claim that goes next. Returns `None` if no claim waits, or if all that wait lack
+    /// a slot.
     fn next_claim(&self, now: Instant) -> Option<ClaimId> {
         let is_overloaded = self.is_overloaded(now);
         let candidates = self.lanes.iter().filter_map(|(id, lane)| {
-            let priority = lane.next(is_overloaded, || self.slots.would_allow(id.client, 1))?;
+            let priority =
+                lane.next_priority(is_overloaded, || self.slots.would_allow(id.client, 1))?;
             Some((lane.held, priority))
         });
         // The lane that holds the fewest places wins, and the priority breaks ties.
@@ -420,6 +440,7 @@ impl Scheduler {
         }
     }
 
+    /// Gives `claim` its places, and notes when its holder began to receive or to write.
     fn insert_granted(&mut self, id: ClaimId, claim: Claim, now: Instant) {
         self.used += claim.places;
         self.lanes.entry(claim.lane()).or_default().held += claim.places;
@@ -434,6 +455,7 @@ impl Scheduler {
         self.granted.insert(id, GrantedClaim { claim, work });
     }
 
+    /// Frees the places of the claim `id`, and returns it. Returns `None` if it holds none.
     fn remove_granted(&mut self, id: ClaimId) -> Option<GrantedClaim> {
         let granted = self.granted.remove(&id)?;
         let claim = granted.claim;
@@ -446,7 +468,7 @@ impl Scheduler {
         let waiting = self.waiting.remove(&id)?;
         let claim = waiting.claim;
         self.shrink_lane(claim.lane(), |lane| {
-            lane.waiting_for(claim.purpose).remove(&id);
+            lane.waiting_claims(claim.purpose).remove(&id);
         });
         Some(waiting)
     }

@@ -19,12 +19,14 @@ use crate::serve::framing::Position;
 /// not use HTTP/1, or if the body of the request has not been read to its end.
 pub(crate) fn divert(request: &HttpRequest) -> Option<impl Stream<Item = Bytes> + Unpin + use<>> {
     let pipeline = Rc::clone(request.conn_data::<Rc<Pipeline>>()?);
+    // Once the body has been read, the position is before the head of the next request.
     if pipeline.position.get() != Position::BeforeHead {
         return None;
     }
     pipeline.position.set(Position::Diverted);
 
-    // A connection that breaks reports no end of its bytes.
+    // If the connection breaks, `poll_diverted` sees no end of the bytes. So the stream also ends
+    // when the connection is closed.
     let departure = Departure::of(request);
     let closed = Box::pin(async move { departure.reached(Phase::Closed).await });
     let bytes = stream::poll_fn(move |context| pipeline.poll_diverted(context));
@@ -32,7 +34,8 @@ pub(crate) fn divert(request: &HttpRequest) -> Option<impl Stream<Item = Bytes> 
 }
 
 impl Pipeline {
-    /// Takes the bytes that are held back, which lets the connection read further ones.
+    /// Takes the bytes that are held back, and wakes the connection to read further ones. Returns
+    /// `None` once the client has ended its direction and all bytes are taken.
     fn poll_diverted(&self, context: &Context<'_>) -> Poll<Option<Bytes>> {
         let held = self.held.take();
         if !held.is_empty() {
