@@ -135,7 +135,8 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// Returns the owner that the resource names, if it can be another than this node's.
+    /// Returns the owner of an object or a listing, which may differ from this node's owner. No
+    /// other resource names an owner.
     fn owner(self) -> Option<OwnerId> {
         if let Self::Object(owner, ..) | Self::Listing(owner, ..) = self {
             Some(owner)
@@ -172,7 +173,8 @@ impl Service {
         Ok(exposure)
     }
 
-    /// Fails if a policy denies `action` to the principal. It need not be allowed by any.
+    /// Fails if a policy may deny `action` to the principal, or if no key from STS may do it. The
+    /// action needs no `Allow`.
     pub fn authorize_unless_denied(
         &self,
         principal: &Principal,
@@ -183,8 +185,9 @@ impl Service {
         authorizer.check_not_denied(principal, action, resource)
     }
 
-    /// Fails if this node's store has failed, so that it hears of no revocation. Every credential
-    /// that can be revoked is checked with this: issued keys, links and sessions.
+    /// Fails if this node may have missed a revocation, because its store has failed. Every
+    /// credential that can be revoked is checked with this: issued keys, links and sessions. An
+    /// open node has none of those.
     fn require_revocations(&self) -> Result<(), Error> {
         if self.settings.is_locked && self.driver.misses_revocations() {
             return Err(Unavailable::DiskFull.into());
@@ -232,8 +235,9 @@ impl Service {
         self.authorize_reading(principal, Action::GetObject, found)
     }
 
-    /// Like [`Self::authorize_version`], for any `action` that reads something of a version. An
-    /// earlier version also needs `s3:GetObjectVersion`, which no link has.
+    /// Checks that the principal may do the reading `action` on the version that a read has
+    /// `found`. An earlier version of an object also needs `s3:GetObjectVersion`, which no link
+    /// has. A blob outside buckets needs the right to download it, whatever the `action`.
     pub fn authorize_reading(
         &self,
         principal: &Principal,
@@ -250,7 +254,8 @@ impl Service {
 
         let resource = Resource::Object(owner, &object.bucket, &object.key);
         let acls = || {
-            // The version's own ACL decides, so a full disk must not have missed a change of it.
+            // The version's own ACL decides. Fail if this node may have missed a change of that ACL
+            // because its disk was full.
             authorizer.require_current(Resource::Blob(found.blob))?;
             Ok(vec![object.acl])
         };
@@ -269,6 +274,7 @@ impl Service {
         action: Action,
         resource: Resource<'_>,
     ) -> Result<(), Error> {
+        // No policy names a GUID, so the principal needs the right on the whole node.
         if let Resource::Blob(_) = resource {
             let action = authorizer::action_on_node(action);
             return self.authorize_private(principal, action, Resource::Node);

@@ -599,7 +599,7 @@ impl Buckets {
         let blob = self.id(name, "");
         Ok(self
             .blobs
-            .sign_facts(blob, authors, &consent.author, &before, &after))
+            .updated_authors(blob, authors, &consent.author, &before, &after))
     }
 
     /// Applies `change` to a copy of the bucket's settings, checks the result, and returns the edit

@@ -56,15 +56,17 @@ impl Service {
         let mut trial_settings = self.owner_settings()?;
         let before = self.encryption.facts_of_owner(&trial_settings);
         self.add_access_log(&mut trial_settings, name, log)?;
+        let after = self.encryption.facts_of_owner(&trial_settings);
+
+        // The client confirms the changes of the target and of the owner's settings together.
         let prepare = |config: &mut BucketConfig| prepare_target(config, name, log);
         let mut consequences = self.buckets.preview(&log.to, prepare).await?;
-        consequences.extend(compare(
-            &before,
-            &self.encryption.facts_of_owner(&trial_settings),
-        ));
+        consequences.extend(compare(&before, &after));
         self.accept(consent, consequences)?;
 
-        // A bucket that has only objects gets its incarnation here.
+        // The log is tied to the incarnation of its bucket, so that it ends when the bucket is
+        // removed. A bucket that has objects but no settings yet gets its incarnation from this
+        // call.
         self.buckets.incarnation(&source).await?;
         self.buckets
             .make_if_unknown(&consent.author, &log.to)
@@ -123,7 +125,9 @@ impl Service {
     /// Returns the most bytes that the file `key` of the access log `name` may have. `day` is the
     /// name of the file's folder, which is its date.
     ///
-    /// Nodes that store files at the same moment may together exceed the day's share.
+    /// Each day gets an equal share of the log's limit. The result is what the day's other files
+    /// have left of that share, but no more than this node can spare. Nodes that store files at the
+    /// same moment may together exceed the share.
     pub async fn room_for_log_file(
         &self,
         name: &str,
@@ -132,12 +136,14 @@ impl Service {
         key: &str,
     ) -> Result<u64, Error> {
         let space = self.store.space();
-        let spare_room = space.room.saturating_sub(space.given / SPACE_DIVISOR);
+        let kept_free = space.given / SPACE_DIVISOR;
+        let spare_room = space.room.saturating_sub(kept_free);
         let limit = match log.max_bytes {
             Some(limit) => limit,
             None => {
                 let placement = self.driver.placement().await?;
                 let usable = capacity::usable_space(placement.settings, &placement.candidates);
+                // `usable` is `None` if every node keeps everything. Then this node's space counts.
                 usable.unwrap_or(space.given) / SPACE_DIVISOR
             }
         };
@@ -152,8 +158,8 @@ impl Service {
         };
         let mut room = limit / u64::from(log.days.max(1));
         let page = self.store.objects(self.buckets.owner, &log.to, query)?;
-        for kind in page.folders {
-            let prefix = format!("{kind}{day}/");
+        for subfolder in page.folders {
+            let prefix = format!("{subfolder}{day}/");
             room = room.saturating_sub(self.size_of_files(&log.to, &prefix, key).await?);
         }
         if space.given == 0 {
@@ -170,6 +176,7 @@ impl Service {
             if object.key != except {
                 total += object.size;
             }
+            // Continue the scan.
             Ok(true)
         };
         self.buckets.scan(bucket, prefix, add).await?;

@@ -145,8 +145,11 @@ impl Trail {
         !is_exempt && shares.get(actor).is_some_and(|bytes| *bytes >= SHARE)
     }
 
-    /// Queues an entry. A change beyond its actor's share goes to the routine entries. Returns the
-    /// section that has got it, or `None` if it is only counted.
+    /// Queues an entry for `section`, with its texts cut to their limits. Returns the section that
+    /// it was assigned to: a change goes to the routine entries if its actor has filled its share.
+    /// If the queue of that section is full, the entry only counts as dropped.
+    ///
+    /// Returns `None` for a routine entry beyond its actor's rate, which is left out.
     fn push(&self, mut section: Section, mut entry: AuditEntry) -> Option<Section> {
         entry.node.clone_from(&self.0.node);
         entry.consequences.truncate(MAX_CONSEQUENCES);
@@ -166,8 +169,8 @@ impl Trail {
                 *self.0.shares.lock().entry(entry.actor).or_default() += line.len() as u64;
             }
         }
-        let mut all = self.0.waiting.lock();
-        let waiting = all.entry(section).or_default();
+        let mut queues = self.0.waiting.lock();
+        let waiting = queues.entry(section).or_default();
         if waiting.lines.len() + line.len() <= MAX_WAITING {
             waiting.lines += &line;
         } else {
@@ -190,7 +193,8 @@ impl Trail {
 }
 
 impl Blobs {
-    /// Queues `entry` with the present time. Returns the section that has got it, if any.
+    /// Queues `entry` with the present time, and returns the section that it was assigned to.
+    /// Returns `None` if this node keeps no trail, or if the entry is beyond its actor's rate.
     fn queue_entry(&self, section: Section, mut entry: AuditEntry) -> Option<Section> {
         if !self.trail.0.is_kept {
             return None;

@@ -35,8 +35,10 @@ impl Service {
         }))
     }
 
-    /// Returns whether the principal may learn of `change`. For an object, its own rights must let
-    /// it both list and read that. It is not enough that the object is public.
+    /// Returns whether the principal may learn of `change`. For an object of this owner, its own
+    /// rights must let it both list and read that. It is not enough that the object is public. The
+    /// settings of a bucket are also shown to its admins. All else needs the right to read the
+    /// whole node.
     fn may_follow(&self, principal: &Principal, change: &EventData) -> bool {
         if principal.is_above_policies() {
             return true;
@@ -51,6 +53,7 @@ impl Service {
         };
         let owner = self.buckets.owner;
         let Some((bucket, key)) = record.as_ref().and_then(|record| record.place()) else {
+            // The record is in no bucket, or no longer says in which.
             return may(Action::ReadNode, Resource::Node);
         };
         if self.is_foreign_object(blob) {

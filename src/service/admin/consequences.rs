@@ -91,6 +91,7 @@ impl Fact {
         self.topic == other.topic && self.path == other.path && self.text == other.text
     }
 
+    /// Returns a consequence about this fact, whose text is `verb` followed by the fact's own.
     fn consequence(&self, effect: Effect, verb: &str) -> Consequence {
         Consequence {
             effect,
@@ -123,9 +124,11 @@ impl Fact {
         }
     }
 
-    /// Returns the consequence of replacing this fact with its variant `next`.
+    /// Returns the consequence of replacing this fact with `next`, which is the same fact with
+    /// other details or another strength. A safeguard that does not become weaker has none.
     fn becomes(&self, next: &Self) -> Option<Consequence> {
         match (self.kind, next.kind) {
+            // The strength 0 means that the safeguard is turned off.
             (Kind::Safeguard(_), Kind::Safeguard(0)) => self.ends(),
             (Kind::Safeguard(old), Kind::Safeguard(new)) => {
                 (new < old).then(|| self.consequence(Effect::Ends, "reduces"))
@@ -144,6 +147,7 @@ pub fn compare(before: &[Fact], after: &[Fact]) -> Vec<Consequence> {
 
     let mut consequences = BTreeSet::new();
     for old in before.difference(&after) {
+        // A fact that has only changed its details is one change, not an end and a beginning.
         let consequence = match added.iter().position(|new| new.is_variant_of(old)) {
             Some(index) => old.becomes(added.swap_remove(index)),
             None => old.ends(),
@@ -169,6 +173,7 @@ fn verb_for(topic: Topic) -> &'static str {
 fn server_of(url: &str) -> String {
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    // Drop a `USER:PASSWORD@`.
     let host = authority.rsplit('@').next().unwrap_or_default();
     format!("{scheme}://{host}")
 }

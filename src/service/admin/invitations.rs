@@ -104,6 +104,7 @@ impl Service {
             let why = "There is no such invitation. `gossip-cdn access` lists them.";
             return Err(Error::NotFound("no-invitation", why.to_owned()));
         };
+        // The ledger revokes an invitation in the same way as a shared link.
         let change = LedgerChange::RevokeLink {
             id,
             until: invitation.until,

@@ -106,8 +106,9 @@ impl Service {
         Ok(())
     }
 
-    /// Changes the replication settings of the network, or drains this node. Refuses a drain that
-    /// would lose the network secret.
+    /// Changes the replication settings of the network, or starts or stops draining this node.
+    /// Going down to a single copy of each file is a consequence that `consent` must accept.
+    /// Refuses a drain that would lose the network secret.
     pub async fn change_layout(
         &self,
         consent: &Consent,
@@ -124,7 +125,8 @@ impl Service {
         Ok(self.driver.change_layout(change).await?)
     }
 
-    /// Returns the consequence of a change that leaves a single copy of each file.
+    /// Returns a consequence if `change` reduces the copies of each file to one, and otherwise
+    /// `None`.
     async fn loss_of_redundancy(
         &self,
         change: SettingsChange,
@@ -132,7 +134,8 @@ impl Service {
         let current = self.driver.placement().await?.settings;
         let copies = change.copies.unwrap_or(current.copies);
         let ends_redundancy = copies.number() == Some(1) && copies != current.copies;
-        // Nobody is asked about a change that the core refuses anyway.
+        // Nobody is asked about a change that the core refuses anyway: only the founder may change
+        // the settings, and a single copy cannot be combined with an erasure code.
         let is_refused =
             self.buckets.owner != OwnerId::FOUNDER || change.code.unwrap_or(current.code).is_some();
         if !ends_redundancy || is_refused {

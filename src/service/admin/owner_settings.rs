@@ -20,10 +20,11 @@ impl Service {
         Ok(settings)
     }
 
-    /// Changes the owner's settings by compare-and-swap, and returns the result of `change`.
+    /// Changes the owner's settings by compare-and-swap, and returns the result of `change`. Fails
+    /// unless `consent` accepts the consequences.
     ///
-    /// `change` runs again if a concurrent write came first. If it fails or changes no setting,
-    /// nothing is written.
+    /// `change` runs again if a concurrent write came first. If it fails, or if the settings stay
+    /// the same, nothing is written.
     pub async fn change_owner_settings<T>(
         &self,
         consent: &Consent,
@@ -32,6 +33,8 @@ impl Service {
         let blob = OwnerSettings::blob(self.buckets.owner);
         self.change_system_record(blob, |record| {
             let mut settings = OwnerSettings::of(record);
+            // Drop what refers to removed buckets first, so that it does not count as a consequence
+            // of this change.
             self.buckets.forget_removed(&mut settings)?;
             let before = self.encryption.facts_of_owner(&settings);
             let result = change(&mut settings)?;
@@ -42,12 +45,10 @@ impl Service {
             let authors = settings.authors.as_ref();
             settings.authors =
                 self.blobs
-                    .sign_facts(blob, authors, &consent.author, &before, &after);
+                    .updated_authors(blob, authors, &consent.author, &before, &after);
             let is_changed = settings != OwnerSettings::of(record);
-            Ok((
-                is_changed.then_some(SystemRecord::Settings(settings)),
-                result,
-            ))
+            let to_write = is_changed.then_some(SystemRecord::Settings(settings));
+            Ok((to_write, result))
         })
         .await
     }

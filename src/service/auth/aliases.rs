@@ -69,28 +69,32 @@ impl LinkAliases {
         let data_key = credentials.as_ref().and_then(NodeCredentials::data_key);
         let data_key = data_key.as_ref().map(|signed| &signed.key);
         // New lines are hashed with the current data key, but a stored one may have an earlier key.
-        let known = credentials.map(|own| own.secrets.data_keys);
-        let known = Vec::from_iter(known.unwrap_or_default());
+        let all_data_keys = credentials.map(|own| own.secrets.data_keys);
+        let all_data_keys = Vec::from_iter(all_data_keys.unwrap_or_default());
 
+        // Build the new content of the file: the admin key, its inherited aliases, and the root
+        // key.
         let mut current = String::new();
         let mut admin = None;
         if let Some(key) = &settings.admin_key {
-            let alias = alias_for_key(&stored, &known, &key.id, &key.secret)?;
+            let alias = alias_for_key(&stored, &all_data_keys, &key.id, &key.secret)?;
             current.push_str(&format_line(alias, data_key, &key.id, &key.secret));
             admin = Some(alias);
         }
         current.push_str(&inherited_lines(&stored, admin));
         let mut root = None;
         if let Some(key) = &settings.root_key {
-            let mut alias = alias_for_key(&stored, &known, &key.id, &key.secret)?;
+            let mut alias = alias_for_key(&stored, &all_data_keys, &key.id, &key.secret)?;
             // Another node has replaced this key and revoked its alias, but this node still has the
             // key. With no stored lines, `alias_for_key` draws a new alias.
             if is_revoked(driver, alias) {
-                alias = alias_for_key("", &known, &key.id, &key.secret)?;
+                alias = alias_for_key("", &all_data_keys, &key.id, &key.secret)?;
             }
             current.push_str(&format_line(alias, data_key, &key.id, &key.secret));
             root = Some(alias);
         }
+        // A root key that is missing may only have been forgotten. Keeping its line keeps its alias
+        // from being revoked.
         let mut missing_root = None;
         if root.is_none()
             && let Some(line) = line_of_root_key(&stored, driver)
@@ -106,7 +110,8 @@ impl LinkAliases {
 
         let save = async {
             if current != stored {
-                revoke_and_save(&file, &stored, &current, root.is_some(), driver).await?;
+                let has_root_key = root.is_some();
+                revoke_and_save(&file, &stored, &current, has_root_key, driver).await?;
             }
             match (root, &settings.root_key) {
                 (Some(alias), Some(key)) => register_root_alias(driver, alias, key).await,
@@ -213,6 +218,7 @@ fn inherited_lines(stored: &str, admin: Option<KeyId>) -> String {
 
 /// Returns the line of the root key in the file of aliases, `stored`, unless its alias is revoked.
 fn line_of_root_key<'a>(stored: &'a str, driver: &Handle) -> Option<&'a str> {
+    // The root key comes last, but without one the last line is another key's. The ledger knows.
     let line = stored.lines().last()?;
     let alias = alias_in(line)?;
     let is_of_root_key = driver.access().ok()?.ledger().root_alias(alias).is_some();
@@ -274,10 +280,9 @@ async fn register_root_alias(driver: &Handle, alias: KeyId, key: &RootKey) -> Re
     }
     let text = format!("{}:{}", key.id, key.secret.reveal());
     let hash = blake3::derive_key("gossip-cdn 2027 fingerprint of a root key", text.as_bytes());
+    let first_bytes: [u8; 8] = hash.first_chunk().copied().unwrap_or_default();
     let root = RootAlias {
-        fingerprint: KeyId(u64::from_be_bytes(
-            hash.first_chunk().copied().unwrap_or_default(),
-        )),
+        fingerprint: KeyId(u64::from_be_bytes(first_bytes)),
         since: driver.now(),
     };
     let change = LedgerChange::AddRootAlias(alias, root);

@@ -43,7 +43,7 @@ const USES_OF_BUCKET: [Action; 4] = [
 ];
 /// An ACL to evaluate instead of the real one, so that only the principal's own rights count. A
 /// private ACL cancels all that the bucket allows to everybody.
-const OWN_RIGHTS: Option<Acl> = Some(Acl::Private);
+const OWN_RIGHTS_ONLY: Option<Acl> = Some(Acl::Private);
 
 /// Decides what a principal may do. Clones share their state.
 #[derive(Clone)]
@@ -83,6 +83,7 @@ impl Authorizer {
         {
             return Ok(Arc::clone(identities));
         }
+        // Take the revision before the record, so that a change in between invalidates the cache.
         let revision = store.revision();
         let identities = Arc::new(Identities::of(&store.blob(blob)?.unwrap_or_default()));
         *cached.write() = Some((revision, Arc::clone(&identities)));
@@ -112,7 +113,8 @@ impl Authorizer {
         }
     }
 
-    /// Like [`Self::check`], but what is allowed to everybody does not count.
+    /// Checks that the principal's own rights allow `action` on `resource`. What is allowed to
+    /// everybody does not count.
     pub(crate) fn check_own(
         &self,
         principal: &Principal,
@@ -120,7 +122,7 @@ impl Authorizer {
         resource: Resource<'_>,
     ) -> Result<(), Error> {
         if !principal.is_above_policies() {
-            self.check_with_acls(principal, action, resource, || Ok(vec![OWN_RIGHTS]))?;
+            self.check_with_acls(principal, action, resource, || Ok(vec![OWN_RIGHTS_ONLY]))?;
         }
         Ok(())
     }
@@ -164,8 +166,10 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Checks a request for a resource whose versions have the ACLs that `acls` returns. These are
-    /// read only if the principal's own rights are not enough.
+    /// Checks that the principal may do `action` on `resource`, and returns who else may see the
+    /// response. It tries the principal's own rights, then its link, and then what is allowed to
+    /// everybody. Only that last step needs the ACLs of the resource's versions, so `acls` reads
+    /// them on demand.
     pub(super) fn check_with_acls(
         &self,
         principal: &Principal,
@@ -176,15 +180,17 @@ impl Authorizer {
         if resource.owner().is_some_and(|owner| owner != self.0.owner) {
             return self.check_foreign(principal, action, resource, &acls()?);
         }
-        let is_open = matches!(principal.identity, Identity::Everybody);
-        if principal.is_above_policies() && !is_open {
+        // A node without keys gives every client this identity.
+        let is_open_node = matches!(principal.identity, Identity::Everybody);
+        if principal.is_above_policies() && !is_open_node {
             return Ok(Exposure::Private);
         }
         let question = self.question(action, resource)?;
-        if is_open {
+        if is_open_node {
             // An open node allows everything, so only the exposure is left to decide.
+            let stranger = Requester::default();
             let is_public = resource.bucket().is_none()
-                || (action.is_reading() && question.allows(&Requester::default(), &acls()?, None));
+                || (action.is_reading() && question.allows(&stranger, &acls()?, None));
             return Ok(if is_public {
                 Exposure::Public
             } else {
@@ -196,7 +202,7 @@ impl Authorizer {
         let identities = self.identities()?;
         let requester = self.requester(principal, &identities)?;
         let circumstances = principal.circumstances.as_deref();
-        if principal.has_key() && question.allows(&requester, &[OWN_RIGHTS], circumstances) {
+        if principal.has_key() && question.allows(&requester, &[OWN_RIGHTS_ONLY], circumstances) {
             self.require_current_settings(resource)?;
             return Ok(Exposure::Private);
         }
@@ -212,7 +218,9 @@ impl Authorizer {
         Ok(question.exposure(&acls, circumstances))
     }
 
-    /// Returns whether the principal has a link that allows what `question` asks.
+    /// Returns whether the principal has a link that allows the read which `question` asks for. The
+    /// link must cover the resource, and its creator must still have the rights to read and to
+    /// share that.
     fn is_opened_by_link(
         &self,
         principal: &Principal,
@@ -228,8 +236,9 @@ impl Authorizer {
         }
         let circumstances = principal.circumstances.as_deref();
         let Some(creator) = creator_of_link(principal) else {
-            // A site has let its visitor read this. Only a `Deny` overrules that.
-            let query = question.query(OWN_RIGHTS, circumstances);
+            // A link without a creator stands for a site that has let its visitor read this. Only
+            // a `Deny` overrules that.
+            let query = question.query(OWN_RIGHTS_ONLY, circumstances);
             return Ok(decide(&query, &Requester::default()).denied == Truth::No);
         };
 
@@ -238,7 +247,7 @@ impl Authorizer {
         let sharing = Query {
             action: Action::Share,
             target: target_of(Action::Share, question.resource),
-            ..question.query(OWN_RIGHTS, circumstances)
+            ..question.query(OWN_RIGHTS_ONLY, circumstances)
         };
         let may_share = match decide(&sharing, &requester).allowed {
             Truth::Yes => true,
@@ -246,7 +255,7 @@ impl Authorizer {
             Truth::Maybe => question.action == Action::ListBucket,
             Truth::No => false,
         };
-        Ok(may_share && question.allows(&requester, &[OWN_RIGHTS], circumstances))
+        Ok(may_share && question.allows(&requester, &[OWN_RIGHTS_ONLY], circumstances))
     }
 
     /// Checks that the creator of the principal's link may presently do `action` on `resource`,
@@ -267,10 +276,10 @@ impl Authorizer {
         let question = self.question(action, resource)?;
         let sharing = Query {
             action: Action::Share,
-            ..question.query(OWN_RIGHTS, circumstances)
+            ..question.query(OWN_RIGHTS_ONLY, circumstances)
         };
         let may_share = decide(&sharing, &requester).denied == Truth::No;
-        if may_share && question.allows(&requester, &[OWN_RIGHTS], circumstances) {
+        if may_share && question.allows(&requester, &[OWN_RIGHTS_ONLY], circumstances) {
             Ok(())
         } else {
             Err(principal.refusal(action).into())
@@ -294,8 +303,8 @@ impl Authorizer {
         };
 
         // Only a closed network, whose nodes require keys, has several owners.
-        let is_open = matches!(principal.identity, Identity::Everybody);
-        let is_foreign = !is_open && owner != self.0.owner;
+        let is_open_node = matches!(principal.identity, Identity::Everybody);
+        let is_foreign = !is_open_node && owner != self.0.owner;
         if is_foreign && !action.is_reading() && self.0.owner == OwnerId::FOUNDER {
             // The founder may delete what an expelled guest has left behind. The core refuses all
             // other such writes.
@@ -303,41 +312,53 @@ impl Authorizer {
         }
 
         let record = self.0.store.blob(blob)?.unwrap_or_default();
-        let mut versions = record.versions().iter();
-        let is_archived = versions.any(|version| version.content.is_archived());
-        let verdict_by_key = record.place().map(|(bucket, key)| {
-            if key.is_empty() && !is_foreign {
-                // The record of the empty key has the settings of the bucket.
-                return self.check(principal, Action::Admin, Resource::Bucket(bucket));
+        let Some((bucket, key)) = record.place() else {
+            if is_foreign {
+                return Err(Error::UnknownPath);
             }
-            let object = Resource::Object(owner, bucket, key);
-            if !is_archived {
-                return self.check(principal, action, object);
-            }
-            // By its GUID, an earlier version is never public.
-            if is_foreign || !principal.has_key() {
-                return Err(principal.refusal(action).into());
-            }
-            if action.is_reading() {
-                self.check_own(principal, Action::GetObjectVersion, object)?;
-            }
-            self.check_with_acls(principal, action, object, || Ok(vec![OWN_RIGHTS]))
-        });
-
-        match verdict_by_key {
-            Some(Ok(exposure)) => Ok(exposure),
-            _ if is_foreign => Err(Error::UnknownPath),
-            // The same refusal as for an unknown object, so that it reveals neither the name nor
-            // the existence.
-            Some(Err(Error::Denied(_))) => Err(principal.refusal(action).into()),
-            Some(Err(_)) if !principal.has_key() => Err(principal.refusal(action).into()),
-            Some(Err(error)) => Err(error),
             // The bucket of a deleted or unknown object is unknown, so the principal needs the
             // right on the whole node. The answer is never treated as public.
-            None => Ok(self
-                .check_outside_buckets(principal, action, blob)?
-                .max(Exposure::Unguarded)),
+            let exposure = self.check_outside_buckets(principal, action, blob)?;
+            return Ok(exposure.max(Exposure::Unguarded));
+        };
+
+        let object = Resource::Object(owner, bucket, key);
+        let mut versions = record.versions().iter();
+        let is_earlier_version = versions.any(|version| version.content.is_archived());
+        let verdict = if key.is_empty() && !is_foreign {
+            // The record of the empty key has the settings of the bucket.
+            self.check(principal, Action::Admin, Resource::Bucket(bucket))
+        } else if !is_earlier_version {
+            self.check(principal, action, object)
+        } else if is_foreign || !principal.has_key() {
+            // By its GUID, an earlier version is never public.
+            Err(principal.refusal(action).into())
+        } else {
+            self.check_earlier_version(principal, action, object)
+        };
+        match verdict {
+            Ok(exposure) => Ok(exposure),
+            Err(_) if is_foreign => Err(Error::UnknownPath),
+            // The same refusal as for an unknown object, so that it reveals neither the name nor
+            // the existence. A client without a key gets it for any other error too.
+            Err(Error::Denied(_)) => Err(principal.refusal(action).into()),
+            Err(_) if !principal.has_key() => Err(principal.refusal(action).into()),
+            Err(error) => Err(error),
         }
+    }
+
+    /// Checks that the principal's own rights allow `action` on an earlier version of `object`.
+    /// Reading one also needs `s3:GetObjectVersion`.
+    fn check_earlier_version(
+        &self,
+        principal: &Principal,
+        action: Action,
+        object: Resource<'_>,
+    ) -> Result<Exposure, Error> {
+        if action.is_reading() {
+            self.check_own(principal, Action::GetObjectVersion, object)?;
+        }
+        self.check_with_acls(principal, action, object, || Ok(vec![OWN_RIGHTS_ONLY]))
     }
 
     /// Checks a request for a blob outside buckets. Anybody may read such a blob if it is public.
@@ -367,6 +388,7 @@ impl Authorizer {
         if principal.is_above_policies() {
             return Ok(());
         }
+        // `require_stored` fails if this node may have missed a change that made the blob private.
         if is_public_blob(&found.record) && self.require_stored(found.blob).is_ok() {
             return Ok(());
         }
@@ -374,7 +396,9 @@ impl Authorizer {
         Ok(())
     }
 
-    /// Checks that the principal's credential allows `action` on a blob that is in no bucket.
+    /// Checks that the principal's credential allows `action` on a blob that is in no bucket, or
+    /// whose bucket is unknown. A link to the blob allows downloading it. Anything else needs the
+    /// equivalent right on the whole node.
     fn check_outside_buckets(
         &self,
         principal: &Principal,
@@ -386,8 +410,10 @@ impl Authorizer {
             && link.shared.opens(Resource::Blob(blob))
             && action == Action::GetObject
         {
-            let reading = self.check_for_creator(principal, Action::ReadNode, Resource::Node);
-            if reading.is_err() {
+            let creator_may_read = self
+                .check_for_creator(principal, Action::ReadNode, Resource::Node)
+                .is_ok();
+            if !creator_may_read {
                 // An upload returns a link even to a key without the right to read. That link works
                 // while its creator may still upload, and no `Deny` forbids them to read.
                 self.check_for_creator(principal, Action::CreateBlob, Resource::Node)?;
@@ -397,6 +423,7 @@ impl Authorizer {
             }
             return Ok(Exposure::Shared);
         }
+        // A refusal names the action that the client has asked for, and not its equivalent.
         match self.check(principal, action_on_node(action), Resource::Node) {
             Err(Error::Denied(_)) => Err(principal.refusal(action).into()),
             verdict => verdict,
@@ -429,7 +456,9 @@ impl Authorizer {
         Ok(question.exposure(acls, circumstances))
     }
 
-    /// Returns the principal as the evaluator sees it. A link counts as no key.
+    /// Returns the principal as the evaluator sees it, with its name, roles and policies. The
+    /// holder of a link counts as a client without a key. Fails if one of a person's roles has
+    /// ended, or if this node lacks a policy or may have missed a change of one.
     pub(super) fn requester<'a>(
         &self,
         principal: &'a Principal,
@@ -439,9 +468,11 @@ impl Authorizer {
         match &principal.identity {
             Identity::Anonymous | Identity::Link(_) | Identity::Rejected(_) => {}
             Identity::Everybody | Identity::Admin | Identity::AdminSession | Identity::Root => {
-                // No issued key has an empty id, and an empty variable allows nothing.
+                // The evaluator needs a name to see that there is a key. The empty one matches no
+                // issued key, and a pattern with `${aws:username}` allows nothing for it.
                 requester.name = Some(String::new());
                 requester.has_all_rights = true;
+                // No bucket can deny these keys anything, but it can deny their temporary keys.
                 requester.is_exempt = principal.temporary.is_none();
             }
             Identity::Issued(key) => {
@@ -456,6 +487,8 @@ impl Authorizer {
                     requester.roles.push(name);
                     self.add_scope(&mut requester, &role.scope, identities)?;
                 }
+                // The person might have further roles. Only their `Deny` statements apply, so their
+                // policies are collected apart.
                 let mut other = Requester::default();
                 for (name, role) in identities.other_roles_of(subject) {
                     requester.other_roles.push(name);
@@ -499,10 +532,12 @@ impl Authorizer {
                     "This node does not have the key's policy {name} yet. Try again, or ask an \
                      admin whether it exists."
                 );
-                Error::Busy(1, why)
+                let retry_seconds = 1;
+                Error::Busy(retry_seconds, why)
             })?;
             Ok((name, policy))
         };
+        // The key's own permissions are a policy without a name.
         requester.policies.push(("", scope.short_form()));
         for name in scope.policies() {
             requester.policies.push(find(name)?);
@@ -513,6 +548,7 @@ impl Authorizer {
         Ok(())
     }
 
+    /// Pairs `action` and `resource` with the settings of the resource's bucket.
     fn question<'a>(&self, action: Action, resource: Resource<'a>) -> Result<Question<'a>, Error> {
         Ok(Question {
             action,
@@ -555,6 +591,7 @@ impl Authorizer {
         } else if let Resource::Object(owner, bucket, key) = resource
             && self.0.driver.missed_restrictions().is_some()
         {
+            // The test for missed restrictions only saves computing this GUID in the usual case.
             self.require_stored(BlobId::of_key(owner, bucket, key))
         } else {
             Ok(())
@@ -586,6 +623,8 @@ impl Authorizer {
 }
 
 impl Question<'_> {
+    /// Returns this question in the evaluator's form, for a version with that `acl`. Without
+    /// `circumstances`, it asks about any request rather than a particular one.
     fn query<'a>(
         &'a self,
         acl: Option<Acl>,
@@ -624,7 +663,8 @@ impl Question<'_> {
         })
     }
 
-    /// Returns who else may see a response that rests on what is allowed to everybody.
+    /// Returns who else may see the response to a request that is allowed without a key: anybody,
+    /// if the request is a read that no condition restricts, and otherwise fewer.
     fn exposure(&self, acls: &[Option<Acl>], circumstances: Option<&Circumstances>) -> Exposure {
         let stranger = Requester::default();
         // The zip of a folder has each object that its client may read, so a condition can make it
@@ -634,7 +674,8 @@ impl Question<'_> {
         if !self.action.is_reading() || is_conditional_folder {
             return Exposure::Private;
         }
-        if self.allows(&stranger, acls, None) {
+        let is_always_allowed = self.allows(&stranger, acls, None);
+        if is_always_allowed {
             return Exposure::Public;
         }
         // A condition has allowed the request. Ask again without the client's address: if the
@@ -651,7 +692,8 @@ impl Question<'_> {
         }
     }
 
-    /// Returns who else may see a response that a link has allowed.
+    /// Returns who else may see a response that a link has allowed: whoever has the link, unless
+    /// the bucket's policy has a condition that could refuse another request.
     fn exposure_of_link(&self) -> Exposure {
         if self.depends_on_circumstances() {
             Exposure::Private
@@ -665,7 +707,9 @@ impl Question<'_> {
         policy.is_some_and(Policy::depends_on_circumstances)
     }
 
-    /// Returns the reason for a refusal. It reveals only what the client could find out anyway.
+    /// Returns the reason for refusing this question. If a listing is refused although both the
+    /// client and strangers may read the files in it, the reason says that the folder cannot be
+    /// listed. That reveals only what the client could find out anyway.
     fn refusal(&self, principal: &Principal, requester: &Requester<'_>) -> Denial {
         if self.action == Action::ListBucket && matches!(self.resource, Resource::Listing(..)) {
             let reading = Query {
@@ -690,8 +734,14 @@ impl Question<'_> {
 fn allows_in_part(query: &Query<'_>, bucket: &str, requester: &Requester<'_>) -> bool {
     let decision = decide(query, requester);
     if query.action.kind() != ActionKind::Bucket {
+        // `Maybe` means that the action is allowed in a part of the bucket.
         return decision.allowed != Truth::No;
     }
+    if decision.allowed == Truth::Yes {
+        return true;
+    }
+
+    // The action is not allowed in itself, but one of these uses of the bucket may imply it.
     let uses: &[Action] = if query.action == Action::CreateBucket {
         &[Action::CreateObject]
     } else {
@@ -705,9 +755,6 @@ fn allows_in_part(query: &Query<'_>, bucket: &str, requester: &Requester<'_>) ->
         };
         decide(&query, requester).allowed != Truth::No
     };
-    if decision.allowed == Truth::Yes {
-        return true;
-    }
     let has_key = requester.name.is_some();
     let may_be_implied = has_key || query.action.is_for_strangers();
     may_be_implied && decision.denied == Truth::No && uses.iter().any(is_possible)
@@ -728,7 +775,8 @@ pub(super) fn target_of(action: Action, resource: Resource<'_>) -> Target<'_> {
     }
 }
 
-/// Returns the action on the node that stands for `action` on a blob outside buckets.
+/// Returns the action on the node that stands for `action` on a blob outside buckets. An action
+/// that has no equivalent needs the admin right.
 pub(super) fn action_on_node(action: Action) -> Action {
     const EQUIVALENTS: [(Action, Action); 5] = [
         (Action::GetObject, Action::ReadNode),
@@ -737,8 +785,12 @@ pub(super) fn action_on_node(action: Action) -> Action {
         (Action::PutObject, Action::PutBlob),
         (Action::DeleteObject, Action::DeleteBlob),
     ];
-    let equivalent = EQUIVALENTS.iter().find(|pair| pair.0 == action);
-    equivalent.map_or(Action::Admin, |pair| pair.1)
+    for (on_object, on_node) in EQUIVALENTS {
+        if on_object == action {
+            return on_node;
+        }
+    }
+    Action::Admin
 }
 
 /// Returns the creator of the principal's link, without the circumstances of the request. Returns
@@ -748,7 +800,8 @@ fn creator_of_link(principal: &Principal) -> Option<Principal> {
     Some(identity.clone().into())
 }
 
-/// Fails if the principal has a key from STS, and `action` is one of [`LASTING`].
+/// Fails if the principal has a temporary key from STS, and `action` could leave a right behind
+/// that outlasts that key.
 fn check_not_lasting(principal: &Principal, action: Action) -> Result<(), Denial> {
     if principal.temporary.is_some() && LASTING.contains(&action) {
         return Err(Denial::Temporary);
@@ -756,7 +809,9 @@ fn check_not_lasting(principal: &Principal, action: Action) -> Result<(), Denial
     Ok(())
 }
 
-/// Checks the access to the members and the secrets of the network. No policy can grant that.
+/// Checks the access to the members and the secrets of the network. No policy can grant that: it
+/// needs the admin key, or an open node. A session of the admin key may manage the members, but
+/// gets no secret.
 fn check_ownership(principal: &Principal, resource: Resource<'_>) -> Result<Exposure, Denial> {
     match principal.identity {
         Identity::Everybody => Ok(Exposure::Public),

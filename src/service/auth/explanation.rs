@@ -65,9 +65,11 @@ impl Service {
         let authorizer = &self.blobs.authorizer;
         let identities = authorizer.identities()?;
         let requester = authorizer.typical_requester(&principal, &identities)?;
+        // Without a prefix, the question is whether the action is allowed anywhere in the bucket.
+        let prefix = (!prefix.is_empty()).then_some(prefix);
         let query = Query {
             action,
-            target: Target::within(action, bucket, Some(prefix).filter(|it| !it.is_empty())),
+            target: Target::within(action, bucket, prefix),
             bucket: &authorizer.config_of(Resource::Bucket(bucket))?,
             // This ACL cancels what is allowed to everybody.
             acl: Some(Acl::Private),
@@ -94,6 +96,7 @@ impl Service {
             ActionKind::Bucket if path.is_empty() => Resource::Node,
             ActionKind::Bucket => Resource::Bucket(bucket),
             ActionKind::Listing => Resource::Listing(owner, bucket, key),
+            // Without a key, the question is about all objects of the bucket.
             ActionKind::Object if key.is_empty() => Resource::Listing(owner, bucket, key),
             ActionKind::Object => Resource::Object(owner, bucket, key),
         };
@@ -105,6 +108,7 @@ impl Service {
             action,
             target: target_of(action, resource),
             bucket: &authorizer.config_of(resource)?,
+            // The list is never empty. Of concurrent versions, the first one is explained.
             acl: authorizer.acls_of(resource)?[0],
             circumstances: None,
         };
@@ -130,6 +134,7 @@ impl Service {
             return Ok(self.anonymous());
         }
         let Some(name) = who.strip_prefix("role/") else {
+            // `who` is the id of a key.
             let key = self.find_lasting_key(who).await?.ok();
             let principal = key.map(|key| key.principal).filter(Principal::has_key);
             return principal.ok_or_else(unknown);
@@ -141,7 +146,9 @@ impl Service {
         let subject = Subject {
             name: who.to_owned(),
             roles: [(name.to_owned(), role.id)].into(),
-            claims: claims.map(|(name, it)| (name, Claim::Text(it))).collect(),
+            claims: claims
+                .map(|(claim, value)| (claim, Claim::Text(value)))
+                .collect(),
         };
         Ok(Identity::Subject(Arc::new(subject)).into())
     }
@@ -152,6 +159,7 @@ impl Service {
         if principal.is_above_policies() {
             return Ok(vec![Right::Admin.name().to_owned()]);
         }
+        // A key without named policies or limits has its rights in the short form already.
         if let Some(key) = principal.issued_key()
             && key.scope.names().next().is_none()
             && principal.temporary.is_none()
@@ -161,8 +169,9 @@ impl Service {
 
         let identities = self.blobs.authorizer.identities()?;
         let requester = self.blobs.authorizer.requester(principal, &identities)?;
-        // Lists the rights that may allow `actions` under a bucket and a prefix, or on the node.
-        let rights = |actions: &[Action], place: Option<(&str, &str)>| {
+        // Joins the names of the rights that may allow `actions` at `place`, which is a bucket and
+        // a prefix, or `None` for the whole node.
+        let rights_at = |actions: &[Action], place: Option<(&str, &str)>| {
             let mut names = Vec::new();
             for &action in actions {
                 let target = match place {
@@ -183,14 +192,16 @@ impl Service {
             names.join(",")
         };
 
-        let mut permissions = BTreeSet::from([rights(&TYPICAL_OF_NODE, None)]);
+        let mut permissions = BTreeSet::from([rights_at(&TYPICAL_OF_NODE, None)]);
         for (beginning, is_prefix) in places_of(&requester) {
             let (bucket, prefix) = beginning.split_once('/').unwrap_or((&beginning, ""));
-            let rights = rights(&TYPICAL, Some((bucket, prefix)));
+            let rights = rights_at(&TYPICAL, Some((bucket, prefix)));
+            // Rights to a single path are left out.
             if is_prefix && !rights.is_empty() {
                 permissions.insert(format!("{rights}:{beginning}*"));
             }
         }
+        // This is the entry for the node if the principal has no right on it.
         permissions.remove("");
         Ok(permissions.into_iter().collect())
     }

@@ -43,6 +43,7 @@ impl Service {
     ) -> Result<(), Error> {
         self.require_locked()?;
         let blob = Identities::blob(self.buckets.owner);
+        // The closure returns the record to write, if any, and whether there is one.
         let writing = self.change_system_record(blob, |record| {
             let before = Identities::of(record);
             let mut after = before.clone();
@@ -54,10 +55,10 @@ impl Service {
             let authors = before.authors.as_ref();
             after.authors =
                 self.blobs
-                    .sign_facts(blob, authors, &consent.author, &old_facts, &new_facts);
+                    .updated_authors(blob, authors, &consent.author, &old_facts, &new_facts);
             let is_changed = after != before;
-            let record = is_changed.then_some(SystemRecord::Identities(after));
-            Ok((record, is_changed))
+            let to_write = is_changed.then_some(SystemRecord::Identities(after));
+            Ok((to_write, is_changed))
         });
         let is_changed = writing.await?;
         if is_changed {
@@ -118,6 +119,7 @@ impl Service {
                     return Err(Error::Conflict("in-use", why));
                 }
             }
+            // If a role still names the policy, `change_identities` refuses the result.
             require_found("policy", name, identities.policies.remove(name))
         })
         .await
@@ -139,6 +141,7 @@ impl Service {
 
     /// Removes the provider `name`, unless a role names it.
     pub async fn remove_provider(&self, consent: &Consent, name: &str) -> Result<(), Error> {
+        // If a role still names the provider, `change_identities` refuses the result.
         self.change_identities(consent, |all| {
             require_found("provider", name, all.providers.remove(name))
         })
@@ -186,7 +189,8 @@ pub fn set_role(identities: &mut Identities, name: &str, setup: &RoleSetup) -> R
     Ok(())
 }
 
-/// Checks the names and the size of the identities, and that they have what the roles name.
+/// Fails if a name is invalid, if the identities are too large, or if a role names a provider or a
+/// policy that they lack.
 pub fn check_identities(identities: &Identities) -> Result<(), Error> {
     let names = identities.policies.keys().chain(identities.roles.keys());
     for name in names.chain(identities.providers.keys()) {
@@ -229,6 +233,8 @@ pub fn check_policy_names(
     }
 }
 
+/// Fails if the settings of a provider are incomplete, unsafe or malformed. Does not call the
+/// provider.
 fn check_provider(provider: &Provider) -> Result<(), Error> {
     // The node calls the issuer to fetch its keys, or to sign people in. Otherwise the issuer is
     // only a name, and need not be a URL.

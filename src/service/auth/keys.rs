@@ -50,8 +50,9 @@ pub struct ChosenKey {
 }
 
 impl KeyRequest {
-    /// Returns the consequences of issuing the key. They name no random id, because a confirmation
-    /// must match a second request.
+    /// Returns the consequences of issuing the key. Unless the client has chosen an id, they call
+    /// the key by its name. A random id would differ when the client repeats the request with its
+    /// confirmation, which would then not match.
     fn consequences(&self) -> Vec<Consequence> {
         let name = match &self.chosen {
             Some(chosen) => chosen.id.clone(),
@@ -184,8 +185,9 @@ impl Service {
         self.accept(consent, request.consequences())
     }
 
-    /// Returns the key that meets `request` already, if there is one, and the [`KeyId`] for a new
-    /// key with its `chosen` id. Fails if that id belongs to a key that may not be replaced.
+    /// Checks that `request` may use its `chosen` id. Returns the valid key with that id if it
+    /// already is what the request asks for, and the [`KeyId`] that a new key would get. Fails if
+    /// another key has or had that id, unless the request may replace it.
     async fn check_chosen_id(
         &self,
         request: &KeyRequest,

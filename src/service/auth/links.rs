@@ -264,8 +264,9 @@ impl Service {
         }
     }
 
-    /// Returns the key that has created a link, or its last successor, if that is still valid. The
-    /// caller has checked that the alias of a configured key is not revoked.
+    /// Returns the key that has created a link, or its last successor. The inner error says why
+    /// that key is no longer valid, and the outer one that this node cannot tell. For the admin key
+    /// and the root key, the caller has checked that their alias is not revoked.
     async fn identity_of(&self, creator: Creator) -> Result<Result<Identity, Invalid>, Error> {
         match self.heir_of(creator)? {
             Creator::AdminKey(_) => Ok(Ok(Identity::Admin)),
@@ -282,14 +283,15 @@ impl Service {
         }
     }
 
-    /// Fails if this node has started without the root key for which `alias` stands. The error is
-    /// temporary, so that nothing treats the links of that key as revoked.
+    /// Fails if `alias` stands for a root key that this node had at an earlier start, and lacks
+    /// now. The error is temporary, so that nothing treats the links of that key as revoked.
     fn require_root_key(&self, alias: KeyId) -> Result<(), Error> {
         let aliases = &self.settings.link_aliases;
         if aliases.is_missing_root_key(alias, self.driver.access()?.ledger()) {
             let why = "This node was started without the key that has created this link. The link \
                        works again when the operator has set that key.";
-            return Err(Error::Busy(60, why.to_owned()));
+            let retry_seconds = 60;
+            return Err(Error::Busy(retry_seconds, why.to_owned()));
         }
         Ok(())
     }
@@ -303,14 +305,15 @@ impl Service {
     }
 
     /// Returns the name under which a new link or invitation records the principal's key. Fails if
-    /// another node has replaced that key, because the link would not work.
+    /// that is a root key which another node has replaced, because the link would not work.
     pub(crate) fn live_creator(&self, principal: &Principal) -> Result<Creator, Error> {
         let creator = self.creator(principal)?;
+        let expiry = NEVER;
         let is_revoked = self
             .driver
             .access()?
             .ledger()
-            .is_revoked(creator.id(), NEVER);
+            .is_revoked(creator.id(), expiry);
         if is_revoked && matches!(creator, Creator::RootKey(_)) {
             let why = "This root key was replaced at another node, which has ended its links. \
                        Restart this node, with the new root key.";
@@ -332,13 +335,15 @@ impl Service {
                 None if blob.is_of_key() && !principal.is_above_policies() => {
                     Err(principal.refusal(Action::Share).into())
                 }
+                // A blob outside buckets, or a principal above policies. Only a `Deny` forbids
+                // sharing here.
                 None => self.authorize_unless_denied(principal, Action::Share, Resource::Node),
             },
         }
     }
 
     /// Returns when a new link expires: `seconds` from now, but no later than the key of its
-    /// creator.
+    /// creator. Fails if a person who has signed in asks for more than a week.
     fn end_of_link(&self, creator: &Principal, seconds: u64) -> Result<WallTime, Error> {
         let requested_end = self.expiry(seconds)?;
         if creator.subject().is_some() && seconds > MAX_SECONDS_OF_SUBJECT {
@@ -350,8 +355,8 @@ impl Service {
         Ok(requested_end.min(end_of_key))
     }
 
-    /// Returns the name under which links record the principal's key as their creator. Fails on an
-    /// open node, and if the principal has no key.
+    /// Returns the name under which links record the principal as their creator. Fails on an open
+    /// node, for a temporary key, and if the principal has no key.
     fn creator(&self, principal: &Principal) -> Result<Creator, Error> {
         self.require_locked()?;
         if principal.temporary.is_some() {
@@ -372,12 +377,14 @@ impl Service {
         Ok(creator.ok_or_else(|| principal.refusal(Action::Share))?)
     }
 
-    /// Returns whether the principal can have a signed link to a blob that it has just uploaded.
+    /// Returns whether the principal can get a signed link to a blob that it has just uploaded. It
+    /// cannot if it is a person, whose links must be stored, if a policy denies it sharing, or if
+    /// it has a root key that another node has replaced.
     pub fn signs_links_for(&self, principal: &Principal) -> bool {
         let may_share = self.authorize_unless_denied(principal, Action::Share, Resource::Node);
-        let is_replaced =
+        let is_replaced_root_key =
             matches!(principal.identity, Identity::Root) && self.live_creator(principal).is_err();
-        principal.subject().is_none() && may_share.is_ok() && !is_replaced
+        principal.subject().is_none() && may_share.is_ok() && !is_replaced_root_key
     }
 
     /// Returns the target of a new link: the value by which the link identifies what it shares.

@@ -45,6 +45,8 @@ fn longest_days(config: &BucketConfig, mode: LockMode) -> Option<u16> {
     if config.max_retention_days.is_some() || mode == LockMode::Governance {
         return config.max_retention_days;
     }
+    // Compliance mode has a limit even if the bucket sets none. The bucket's own default retention
+    // must fit into it.
     let default = config.lock.and_then(|lock| lock.default_retention);
     let default_days = default.map_or(0, |default| default.period.days());
     let default_days = u16::try_from(default_days).unwrap_or(u16::MAX);

@@ -47,8 +47,9 @@ impl From<JwtError> for Error {
 
 impl Service {
     /// Issues a temporary key for the subject of a provider's `token`, and returns it with that
-    /// subject. `role` is the name of the one role that it is to have. `plain_from` is the address
-    /// from which the token has crossed a network unencrypted, if it has.
+    /// subject. The key has only the role `role`, or without one all roles that admit the subject.
+    /// `plain_from` is the address from which the token has crossed a network unencrypted, if it
+    /// has.
     pub async fn assume_role(
         &self,
         token: &str,
@@ -66,7 +67,8 @@ impl Service {
         let identities = self.identities()?;
         let wanted_role = role.and_then(|role| identities.roles.get(role));
 
-        // Two providers may have one issuer, each with an audience of its own.
+        // Find the provider that the token is meant for. Two providers may have one issuer, so the
+        // audience must match too.
         for name in identities.providers.keys() {
             if wanted_role.is_none_or(|role| role.provider == *name)
                 && let Some(provider) = self.provider(&identities, name)?
@@ -76,7 +78,11 @@ impl Service {
                 let payload = self.verify_jwt(&jwt, name, &provider, audience).await?;
                 let subject = admit(&identities, name, claims_of(&payload), role)?;
                 let source = Source::Workload(subject.clone());
-                let key = self.issue_temporary(source, None, request, NEVER).await?;
+                // No key stands behind the new one, so only `request` limits its lifetime.
+                let parent_secret = None;
+                let key = self
+                    .issue_temporary(source, parent_secret, request, NEVER)
+                    .await?;
                 return Ok((key, subject));
             }
         }
@@ -103,8 +109,9 @@ impl Service {
     }
 }
 
-/// Returns the subject with these claims at `provider`, with the `wanted` role or with all roles
-/// that admit it. If there is none, the error shows the claims, which an admin needs to add one.
+/// Returns the subject that has these `claims` at `provider`. It gets the `wanted` role if that
+/// admits it, or without a wish all roles that admit it. Fails if it gets no role. That error shows
+/// the claims, which an admin needs to add one.
 fn admit(
     identities: &Identities,
     provider: &str,
@@ -142,13 +149,13 @@ fn admit(
             ),
         ));
     }
-    admitted.claims = within_budget(claims);
+    admitted.claims = omit_largest_claims(claims);
     Ok(admitted)
 }
 
 /// Returns `claims` with as many of the smallest values as fit into [`CLAIM_BUDGET`]. The others
 /// become [`Claim::Omitted`]: a condition on one of those never allows, and always denies.
-fn within_budget(mut claims: Claims) -> Claims {
+fn omit_largest_claims(mut claims: Claims) -> Claims {
     let size = |claim: &Claim| serde_json::to_vec(claim).map_or(usize::MAX, |json| json.len());
     let mut by_size = Vec::from_iter(claims.values_mut());
     by_size.sort_by_cached_key(|claim| size(claim));

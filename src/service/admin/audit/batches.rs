@@ -30,8 +30,10 @@ const MAX_BYTES: usize = 4 << 20;
 /// The batch to which a node adds the next entries of a section.
 #[derive(Default)]
 pub(super) struct OpenBatch {
-    /// Its name and its time of birth in milliseconds; `None` before the first entry.
-    name: Option<(Uuid, u64)>,
+    /// The id of its record.
+    id: Uuid,
+    /// When it was begun, in milliseconds; `None` before the first entry.
+    begun: Option<u64>,
     lines: String,
     /// Whether some of the lines are not on the disk yet.
     is_unsaved: bool,
@@ -42,6 +44,7 @@ impl Blobs {
     /// has succeeded.
     pub(super) async fn save_section(&self, section: Section) -> bool {
         let blobs = self.clone();
+        // A task of its own goes on if the caller is dropped.
         let saving = self.tasks.spawn(async move {
             let result = blobs.write_batches(section).await;
             if let Err(error) = &result {
@@ -66,26 +69,27 @@ impl Blobs {
     async fn write_batches(&self, section: Section) -> Result<(), Error> {
         let state = &self.trail.0;
         let mut open = state.open[section as usize].lock().await;
-        // Later entries are left to the next call, or this one might never end.
-        let mut left = state.waiting.lock().entry(section).or_default().lines.len();
-        while left > 0 || open.is_unsaved {
+        // Entries that arrive from now on are left to the next call, or this one might never end.
+        let mut bytes_left = state.waiting.lock().entry(section).or_default().lines.len();
+        while bytes_left > 0 || open.is_unsaved {
             let now = self.driver.now().0;
-            let is_old = |(_, born): (Uuid, u64)| now.abs_diff(born) > MAX_AGE;
-            let needs_new_batch = open.lines.len() >= FULL || open.name.is_none_or(is_old);
+            let is_old = |begun: u64| now.abs_diff(begun) > MAX_AGE;
+            let needs_new_batch = open.lines.len() >= FULL || open.begun.is_none_or(is_old);
             if needs_new_batch && !open.is_unsaved {
-                let id = Uuid::from_bytes(clock::random_bytes().map_err(Error::internal)?);
-                open.name = Some((id, now));
+                open.id = Uuid::from_bytes(clock::random_bytes().map_err(Error::internal)?);
+                open.begun = Some(now);
                 open.lines.clear();
             }
             let moved_bytes = self.fill(section, &mut open);
-            left = left.saturating_sub(moved_bytes);
+            bytes_left = bytes_left.saturating_sub(moved_bytes);
             self.write_batch(section, &open).await?;
             open.is_unsaved = false;
         }
         Ok(())
     }
 
-    /// Moves waiting lines into `open` until it is full. Returns how many bytes they have.
+    /// Moves waiting lines of `section` into `open`, until that is full or none is left. Returns
+    /// how many bytes were moved.
     fn fill(&self, section: Section, open: &mut OpenBatch) -> usize {
         let mut all = self.trail.0.waiting.lock();
         let waiting = &mut all.entry(section).or_default().lines;
@@ -99,14 +103,19 @@ impl Blobs {
             moved += line.len();
         }
         waiting.drain(..moved);
+        // Free the memory that a burst of entries has taken.
         waiting.shrink_to(FULL);
         moved
     }
 
+    /// Compresses and encrypts the lines of `open`, and writes them as its record. That replaces
+    /// the shorter version of an earlier write.
     async fn write_batch(&self, section: Section, open: &OpenBatch) -> Result<(), Error> {
-        let (id, _) = open.name.unwrap_or_default();
+        let id = open.id;
         let blob = AuditBatch::blob(id, self.store.identity().owner());
-        let compressed = zstd::bulk::compress(open.lines.as_bytes(), 1).map_err(Error::internal)?;
+        let level = 1;
+        let compressed =
+            zstd::bulk::compress(open.lines.as_bytes(), level).map_err(Error::internal)?;
         let lines = CompressedLines(STANDARD.encode(compressed));
         let batch = AuditBatch {
             id,
@@ -131,8 +140,8 @@ impl Blobs {
     }
 }
 
-/// Returns the entries of `batch` in their order, each with its length in bytes; `None` if
-/// `keyring` does not open it.
+/// Returns the entries of `batch` in their order, each with the length of its line in bytes.
+/// Returns `None` if `keyring` cannot decrypt the batch, or if it is malformed.
 pub(super) fn entries_of(
     batch: &AuditBatch,
     owner: OwnerId,
@@ -141,8 +150,13 @@ pub(super) fn entries_of(
     let blob = AuditBatch::blob(batch.id, owner);
     let CompressedLines(text) = keyring.decrypt(blob, &batch.lines).ok()?;
     let length = (batch.bytes as usize).min(MAX_BYTES);
-    let lines = zstd::bulk::decompress(&STANDARD.decode(text).ok()?, length).ok()?;
-    let parse = |line: &[u8]| Some((serde_json::from_slice(line).ok()?, line.len()));
-    let lines = lines.split_inclusive(|byte| *byte == b'\n');
-    lines.map(parse).collect()
+    let compressed = STANDARD.decode(text).ok()?;
+    let lines = zstd::bulk::decompress(&compressed, length).ok()?;
+
+    let mut entries = Vec::new();
+    for line in lines.split_inclusive(|byte| *byte == b'\n') {
+        let entry: AuditEntry = serde_json::from_slice(line).ok()?;
+        entries.push((entry, line.len()));
+    }
+    Some(entries)
 }

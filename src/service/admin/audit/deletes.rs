@@ -24,6 +24,7 @@ impl PendingDelete<'_> {
             (Ok(written), Some(entry)) if !written.is_repeat => entry.result = "done".to_owned(),
             // The delete may still take effect, so the entry stays "undecided".
             (Err(Error::Undecided | Error::Unreplicated), _) => {}
+            // The delete has failed, or repeats an earlier one, or there is no entry.
             _ => self.entry = None,
         }
     }
@@ -57,6 +58,7 @@ impl Blobs {
             Change::Delete => self.entry_for_tombstone(write)?,
             Change::Edit(edit) => {
                 let (action, detail) = match edit.action {
+                    // In a bucket with versions, a plain delete adds a delete marker.
                     EditKind::Mark => ("delete", String::new()),
                     EditKind::Destroy(id) => ("delete version", format!("version {id}")),
                     EditKind::ImportMarker(_)
@@ -98,10 +100,12 @@ impl Blobs {
         let blob = write.blob.filter(|blob| !blob.is_hidden())?;
         let record = self.store.blob(blob).ok().flatten().unwrap_or_default();
         let object = match (record.place(), &write.bucket) {
+            // The record of the empty key has the settings of its bucket.
             (Some((_, "")), _) => return None,
             (Some((bucket, key)), _) => format!("{bucket}/{key}"),
             // This node has not heard of the object yet, so only its GUID is known.
             (None, Some(bucket)) => format!("{bucket}/{blob}"),
+            // A blob outside buckets.
             (None, None) => blob.to_string(),
         };
         Some(AuditEntry {

@@ -7,7 +7,7 @@ use gossip_cdn_schema::access::audit::AuditResponse;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::batches::entries_of;
-use super::upkeep::bound_of;
+use super::upkeep::max_bytes_of;
 use super::{AuditEntry, NODE, Section};
 use crate::{Error, Service};
 
@@ -27,6 +27,8 @@ pub struct AuditQuery {
 }
 
 impl AuditQuery {
+    /// Returns whether `entry` has the path and the key that the query asks for. A gap always
+    /// matches, because the missing entries may have matched.
     fn matches(&self, entry: &AuditEntry) -> bool {
         let is_about_path =
             self.covers(&entry.object) || entry.consequences.iter().any(|it| self.covers(&it.path));
@@ -44,16 +46,16 @@ impl AuditQuery {
 
 /// Returns a gap entry for each section that is nine tenths full, because it may have lost older
 /// entries. The gap has the time of the section's oldest batch. `batches` has the latest first.
-fn gaps_before(batches: &[AuditBatch]) -> Vec<AuditEntry> {
+fn gaps_of_full_sections(batches: &[AuditBatch]) -> Vec<AuditEntry> {
     let mut gaps = Vec::new();
     for (section, what) in [
         (Section::Deletes, "deletes"),
         (Section::Routine, "sign-ins and links"),
     ] {
-        let mut own = batches.iter().filter(|batch| batch.section == section);
-        let bytes: u64 = own.clone().map(|batch| u64::from(batch.bytes)).sum();
-        if bytes > bound_of(section) / 10 * 9
-            && let Some(oldest) = own.next_back()
+        let mut of_section = batches.iter().filter(|batch| batch.section == section);
+        let bytes: u64 = of_section.clone().map(|batch| u64::from(batch.bytes)).sum();
+        if bytes > max_bytes_of(section) / 10 * 9
+            && let Some(oldest) = of_section.next_back()
         {
             gaps.push(AuditEntry {
                 time: rfc3339(oldest.last),
@@ -68,7 +70,8 @@ fn gaps_before(batches: &[AuditBatch]) -> Vec<AuditEntry> {
 }
 
 impl Service {
-    /// Returns the latest entries that match `query`. Those of other nodes arrive within seconds.
+    /// Returns the latest entries that match `query`, the oldest of them first. The entries of
+    /// other nodes take a few seconds to arrive here.
     pub async fn search_trail(&self, query: AuditQuery) -> Result<AuditResponse, Error> {
         self.require_locked()?;
         self.save_trail().await;
@@ -79,14 +82,15 @@ impl Service {
         let search = move || {
             // These texts sort like the times that they stand for.
             let period = rfc3339(query.since)..rfc3339(query.until);
-            let mut latest_first = gaps_before(&batches);
+            let mut latest_first = gaps_of_full_sections(&batches);
             latest_first.retain(|gap| period.contains(&gap.time));
             let mut unreadable = 0;
             for batch in batches.iter().filter(|batch| batch.last >= query.since) {
-                // One entry beyond the limit shows that there are more. Once even that one is later
-                // than this batch, no further batch can change the result.
-                let last_needed = latest_first.get(query.limit);
-                if last_needed.is_some_and(|entry| entry.time > rfc3339(batch.last)) {
+                // The search keeps one entry beyond the limit, to know whether there are more.
+                // Batches come latest first. So if even that entry is later than all of this batch,
+                // neither this batch nor a further one can change the result.
+                let extra_entry = latest_first.get(query.limit);
+                if extra_entry.is_some_and(|entry| entry.time > rfc3339(batch.last)) {
                     break;
                 }
                 let Some(entries) = entries_of(batch, owner, &keyring) else {

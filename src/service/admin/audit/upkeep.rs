@@ -30,11 +30,19 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// How long entries stay, in milliseconds.
 const KEPT: u64 = 90 * DAY;
 
-/// The bytes of each actor in each batch of changes, with the length that the batch had then.
-type Counted = BTreeMap<Uuid, (u32, BTreeMap<String, u64>)>;
+/// What was counted in each batch of changes, by the id of the batch.
+type Counted = BTreeMap<Uuid, BatchCount>;
 
-/// Returns how many bytes of lines a section keeps. The shares of the keys bound the changes.
-pub(super) fn bound_of(section: Section) -> u64 {
+/// How many bytes each actor has in one batch.
+struct BatchCount {
+    /// The length of the batch when it was counted. An open batch may have grown since.
+    length: u32,
+    by_actor: BTreeMap<String, u64>,
+}
+
+/// Returns how many bytes of lines a section keeps. Changes have no such limit, because each key's
+/// share limits them instead.
+pub(super) fn max_bytes_of(section: Section) -> u64 {
     match section {
         Section::Changes => u64::MAX,
         // About a million deletes, which take a tenth of that on the disk.
@@ -50,6 +58,7 @@ impl Service {
         if !self.blobs.trail.0.is_kept {
             return;
         }
+        // A clean stop removes this file, so finding it means that the node has crashed.
         let marker = folder.join(RUNNING);
         if marker.exists() {
             let why = "The node did not stop cleanly. Its last deletes and sign-ins before this \
@@ -63,7 +72,9 @@ impl Service {
         let mut next_upkeep = Instant::now();
         loop {
             sleep(SAVE_INTERVAL).await;
-            if self.save_trail().await {
+            // While saving fails, the queues may be too full for the entry about the gap.
+            let is_all_saved = self.save_trail().await;
+            if is_all_saved {
                 self.record_dropped().await;
             }
             self.save_uses_of_keys().await;
@@ -116,8 +127,8 @@ impl Service {
         }
     }
 
-    /// Returns the id of the root key, and since when this node has its secret. A new secret gets a
-    /// new share, because a thief may have filled the old one.
+    /// Returns the id of the root key, and the time since which it has its present secret, in the
+    /// format of entries. Returns `None` if this node has no root key, or the ledger lacks it.
     fn root_key_since(&self) -> Result<Option<(String, String)>, Error> {
         let access = self.driver.access()?;
         let alias = self.settings.link_aliases.root;
@@ -143,24 +154,25 @@ impl Service {
         let owner = self.buckets.owner;
         let root = self.root_key_since()?;
         let mut earlier = mem::take(counted);
-        let count = move || {
-            let mut counted = Counted::new();
+        let recount = move || {
+            let mut recounted = Counted::new();
             for batch in kept.iter().filter(|it| it.section == Section::Changes) {
-                let shares = match earlier.remove(&batch.id) {
-                    Some((length, shares)) if length == batch.bytes => shares,
+                let by_actor = match earlier.remove(&batch.id) {
+                    Some(cached) if cached.length == batch.bytes => cached.by_actor,
                     Some(_) | None => {
                         let entries = entries_of(batch, owner, &keyring).unwrap_or_default();
                         bytes_by_actor(entries, root.as_ref())
                     }
                 };
-                counted.insert(batch.id, (batch.bytes, shares));
+                let length = batch.bytes;
+                recounted.insert(batch.id, BatchCount { length, by_actor });
             }
-            counted
+            recounted
         };
-        *counted = spawn_blocking(count).await.map_err(|_| Error::Stopped)?;
+        *counted = spawn_blocking(recount).await.map_err(|_| Error::Stopped)?;
 
         let mut shares = BTreeMap::new();
-        for (actor, bytes) in counted.values().flat_map(|(_, shares)| shares) {
+        for (actor, bytes) in counted.values().flat_map(|count| &count.by_actor) {
             *shares.entry(actor.clone()).or_default() += bytes;
         }
         *self.blobs.trail.0.shares.lock() = shares;
@@ -169,7 +181,8 @@ impl Service {
 }
 
 /// Adds up the lengths of `entries` for each actor. `root` has the id of the root key, and the time
-/// since which it has its secret. Its entries from before that time do not count.
+/// since which it has its present secret. Its entries from before that time do not count, because a
+/// thief may have filled its share with the old secret.
 fn bytes_by_actor(
     entries: Vec<(AuditEntry, usize)>,
     root: Option<&(String, String)>,
@@ -187,8 +200,9 @@ fn bytes_by_actor(
     shares
 }
 
-/// Splits `batches`, the latest first, into those that stay and those that go. Nothing expires
-/// unless the time `now` is certain.
+/// Splits `batches`, which has the latest first, into those that stay and those that go. A batch
+/// goes if it has expired, or if it does not fit into its section together with the later ones.
+/// `now` is `None` if the time is uncertain, and then nothing expires.
 fn split_surplus(
     batches: Vec<AuditBatch>,
     now: Option<WallTime>,
@@ -198,7 +212,7 @@ fn split_surplus(
         let size = sizes.entry(batch.section).or_default();
         *size += u64::from(batch.bytes);
         let has_expired = now.is_some_and(|now| batch.last.0.saturating_add(KEPT) < now.0);
-        *size <= bound_of(batch.section) && !has_expired
+        *size <= max_bytes_of(batch.section) && !has_expired
     })
 }
 

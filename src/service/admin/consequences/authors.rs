@@ -16,6 +16,8 @@ impl Fact {
 
     /// Returns whether this restriction may apply to something that `grant` gives.
     fn restricts(&self, grant: &Self) -> bool {
+        // A guard restricts a site. Any other restriction is a `Deny` or a public access block,
+        // which restricts public access and what policies allow.
         let topics: &[Topic] = if self.topic == Topic::Guard {
             &[Topic::Site, Topic::SiteName]
         } else {
@@ -59,7 +61,7 @@ impl Blobs {
     ///
     /// A node that lacks the data key returns `None` instead of failing, so that it can still take
     /// access away.
-    pub(crate) fn sign_facts(
+    pub(crate) fn updated_authors(
         &self,
         blob: BlobId,
         stored: Option<&Encrypted<Authors>>,
@@ -70,8 +72,8 @@ impl Blobs {
         if before == after {
             return stored.cloned();
         }
-        let earlier = self.open_authors(blob, stored);
-        let latest = self.author(principal);
+        let earlier_authors = self.open_authors(blob, stored);
+        let new_author = self.author(principal);
         // Whoever lifts a restriction has widened the grants below it.
         let is_lifted = |fact: &&Fact| fact.kind == Kind::Restriction && !after.contains(fact);
         let lifted = Vec::from_iter(before.iter().filter(is_lifted));
@@ -81,8 +83,8 @@ impl Blobs {
             let fingerprint = fact.fingerprint();
             let is_widened = lifted.iter().any(|restriction| restriction.restricts(fact));
             if is_widened || !before.contains(fact) {
-                authors.insert(fingerprint, &latest);
-            } else if let Some(author) = earlier.of(fingerprint) {
+                authors.insert(fingerprint, &new_author);
+            } else if let Some(author) = earlier_authors.of(fingerprint) {
                 authors.insert(fingerprint, author);
             }
         }

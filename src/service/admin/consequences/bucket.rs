@@ -40,7 +40,8 @@ pub(crate) fn changes_of_bucket(
 /// Returns whether `consequence` is about a guard or a route of a site.
 fn is_about_site_rule(consequence: &Consequence) -> bool {
     let is_guard = consequence.topic == Topic::Guard;
-    // Adding or removing a fact of the kind `Route` has the effect `Changes`.
+    // Routes share the topic `Site` with grants. But a route that begins or ends has the effect
+    // `Changes`, whereas a grant exposes or ends something.
     let is_route = consequence.topic == Topic::Site && consequence.effect == Effect::Changes;
     is_guard || is_route
 }
@@ -67,6 +68,9 @@ impl Encryption {
         facts
     }
 }
+
+/// The prefix of a fact that is about a whole bucket.
+const ALL_KEYS: &str = "";
 
 /// Collects the facts of one bucket.
 struct Facts<'a> {
@@ -109,7 +113,7 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
 
     for prefix in public {
         let text = format!("public read access to {name}/{prefix}");
-        facts.add(Kind::Grant, Topic::Public, prefix, text, ());
+        facts.add(Kind::Grant, Topic::Public, prefix, text);
     }
     for (is_set, what) in [
         (is_listable, "public lists of the public files in"),
@@ -123,7 +127,12 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
         ),
     ] {
         if *is_set {
-            facts.add(Kind::Grant, Topic::Public, "", format!("{what} {name}"), ());
+            facts.add(
+                Kind::Grant,
+                Topic::Public,
+                ALL_KEYS,
+                format!("{what} {name}"),
+            );
         }
     }
     if let Some(policy) = policy {
@@ -134,19 +143,21 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
     for rule in cors.iter().flat_map(|rules| &rules.0) {
         let origins = rule.origins.join(", ");
         let text = format!("access to {name} for scripts at {origins}");
-        facts.add(Kind::Grant, Topic::Cors, "", text, rule);
+        facts.add_with_detail(Kind::Grant, Topic::Cors, ALL_KEYS, text, rule);
     }
     for rule in events {
         let prefix = rule.prefix.as_deref().unwrap_or_default();
         let webhook = rule.webhook_name();
         let text =
             format!("a rule that sends the events of {name}/{prefix} to the webhook {webhook}");
-        facts.add(Kind::Grant, Topic::Events, "", text, rule);
+        facts.add_with_detail(Kind::Grant, Topic::Events, ALL_KEYS, text, rule);
     }
     for rule in lifecycle.0.iter().filter(|rule| !rule.is_disabled) {
         facts.add_lifecycle_rule(rule);
     }
 
+    // Each safeguard has a strength, which is 0 if it is off. The trash and the encryption follow
+    // the owner's defaults unless the bucket sets them.
     let keeps_versions = *versioning == Some(Versioning::Enabled);
     let retention = lock.and_then(|lock| lock.default_retention);
     let trash = trash.or(owner.trash).unwrap_or_default();
@@ -157,7 +168,7 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
         ("encryption", encryption.unwrap_or(owner.encrypts).into()),
     ] {
         let text = format!("the {what} of {name}");
-        facts.add(Kind::Safeguard(strength), Topic::Protection, "", text, ());
+        facts.add(Kind::Safeguard(strength), Topic::Protection, ALL_KEYS, text);
     }
     facts.list
 }
@@ -172,9 +183,13 @@ fn strength_of(retention: DefaultRetention) -> u64 {
 }
 
 impl Facts<'_> {
-    /// Adds a fact about the keys under `prefix`. `detail` has the values that `text` leaves out,
-    /// and is `()` if there are none.
-    fn add(
+    /// Adds a fact about the keys under `prefix`, whose `text` says all about it.
+    fn add(&mut self, kind: Kind, topic: Topic, prefix: &str, text: String) {
+        self.add_with_detail(kind, topic, prefix, text, ());
+    }
+
+    /// Adds a fact about the keys under `prefix`. `detail` has the values that `text` leaves out.
+    fn add_with_detail(
         &mut self,
         kind: Kind,
         topic: Topic,
@@ -187,9 +202,12 @@ impl Facts<'_> {
         self.list.push(fact.with_detail(detail));
     }
 
+    /// Adds a restriction for each `Deny` statement of the bucket's policy, and a grant for each
+    /// other statement.
     fn add_policy(&mut self, policy: &Policy) {
         let root = format!("{}/", self.bucket);
         for statement in policy.outline() {
+            // A statement whose path is not below the bucket counts for all its keys.
             let prefix = statement.path.strip_prefix(&root).unwrap_or_default();
             let terms = &statement.terms;
             let parties = statement.parties.join(", ");
@@ -200,10 +218,11 @@ impl Facts<'_> {
                 let text = format!("{terms} for {parties}");
                 (Kind::Grant, Topic::BucketPolicy, text)
             };
-            self.add(kind, topic, prefix, text, &statement.written);
+            self.add_with_detail(kind, topic, prefix, text, &statement.written);
         }
     }
 
+    /// Adds a restriction for each switch of the public access block that is on.
     fn add_access_block(&mut self, block: PublicAccessBlock) {
         let PublicAccessBlock {
             block_acls,
@@ -219,11 +238,13 @@ impl Facts<'_> {
         ] {
             if is_set {
                 let text = format!("the block on {what} of {}", self.bucket);
-                self.add(Kind::Restriction, Topic::Deny, "", text, ());
+                self.add(Kind::Restriction, Topic::Deny, ALL_KEYS, text);
             }
         }
     }
 
+    /// Adds one fact that lists all that `rule` deletes. The whole rule is its detail, so a change
+    /// of a filter shows too.
     fn add_lifecycle_rule(&mut self, rule: &Rule) {
         let Rule {
             id,
@@ -254,6 +275,6 @@ impl Facts<'_> {
             self.bucket,
             rule.prefix()
         );
-        self.add(Kind::Deletion, Topic::Lifecycle, rule.prefix(), text, rule);
+        self.add_with_detail(Kind::Deletion, Topic::Lifecycle, rule.prefix(), text, rule);
     }
 }

@@ -48,26 +48,29 @@ pub struct Consent {
 
 impl Naming {
     /// Returns whether a request of this kind obviously asks for `consequence`, which then needs no
-    /// confirmation. Only the removal of something can be unnamed.
+    /// confirmation. Every request asks for what it adds or changes. Only a removal can be an
+    /// unexpected side effect, and the kinds differ in which removals they ask for.
     fn names(self, consequence: &Consequence) -> bool {
-        // Removing a restriction exposes something, and removing anything else ends it.
+        // A removal is recognised by its effect: removing a restriction exposes something, and
+        // removing anything else ends it.
         let is_restriction = matches!(consequence.topic, Topic::Guard | Topic::Deny);
         let effect_of_removal = if is_restriction {
             Effect::Exposes
         } else {
             Effect::Ends
         };
-        if consequence.effect != effect_of_removal {
+        let is_removal = consequence.effect == effect_of_removal;
+        if !is_removal {
             return true;
         }
-        let unnamed: &[Topic] = match self {
+        let unexpected_removals: &[Topic] = match self {
             Self::Nothing => return false,
             Self::Everything => &[],
             Self::Settings => &[Topic::Link, Topic::AccessLog, Topic::Guard],
             Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny],
             Self::File => &[Topic::Link, Topic::Guard, Topic::Deny, Topic::SiteName],
         };
-        !unnamed.contains(&consequence.topic)
+        !unexpected_removals.contains(&consequence.topic)
     }
 }
 
@@ -122,12 +125,13 @@ impl Blobs {
             self.trail.check_share(&consent.author)?;
         }
 
-        let is_named = new.iter().all(|it| consent.naming.names(it));
+        let is_all_asked_for = new.iter().all(|it| consent.naming.names(it));
+        // A confirmation is the hash of the whole list.
         let text = serde_json::to_vec(&all).map_err(Error::internal)?;
         let confirmation = ContentHash::of(&text).to_string();
         let is_confirmed = match &consent.confirmation {
             Some(sent) => *sent == confirmation,
-            None => is_named,
+            None => is_all_asked_for,
         };
         if !is_confirmed {
             return Err(Error::NeedsConsent(Box::new(Unconfirmed {
@@ -142,10 +146,10 @@ impl Blobs {
     /// Returns `list` as `viewer` may see it. Unless they may manage access, the consequences for
     /// links and access logs are replaced with counts, such as "ends 2 links".
     fn visible_to(&self, viewer: &Principal, mut list: Vec<Consequence>) -> Vec<Consequence> {
-        let may = self
-            .authorizer
-            .permits(viewer, Action::ManageAccess, Resource::Node);
-        if matches!(may, Ok(true)) {
+        let may_manage_access =
+            self.authorizer
+                .permits(viewer, Action::ManageAccess, Resource::Node);
+        if matches!(may_manage_access, Ok(true)) {
             return list;
         }
         for (topic, effect, verb, noun) in [
@@ -182,7 +186,8 @@ impl Service {
     }
 }
 
-/// Returns whether `consequence` can belong to a change that only takes access away.
+/// Returns whether `consequence` can belong to a change that only takes access away: it ends
+/// something other than a protection of files, or it is about a link.
 fn takes_access_away(consequence: &Consequence) -> bool {
     // Any consequence for a link counts. Making a folder private lets its links upload again, and
     // must never be refused for that.

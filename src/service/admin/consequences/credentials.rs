@@ -24,6 +24,7 @@ pub fn key_fact(id: &str, scope: &KeyScope) -> Fact {
 pub fn link_fact(link: &StoredLink) -> Fact {
     let id = link.id().to_string();
     let path = percent_decode_str(link.path.trim_start_matches('/')).decode_utf8_lossy();
+    // A link has a quota if it takes uploads.
     let right = match (link.may_read, link.quota) {
         (true, Some(_)) => "reads and uploads into",
         (false, _) => "uploads into",
@@ -61,6 +62,8 @@ impl Service {
         let mut links = self.valid_links().await?;
         let access = self.driver.access()?;
         links.retain(|link| {
+            // A rotation passes the links of a key on to its successor. So a link also ends with
+            // any successor of its creator.
             let creator = link.creator.id();
             access.ledger().lineage(creator).any(|key| key == id)
         });
@@ -76,6 +79,7 @@ impl Service {
         let mut links = self.valid_links().await?;
         links.retain(|link| {
             let creator = self.subject_behind(link);
+            // `roles_of` returns `None` as soon as one of the person's roles has ended.
             creator.is_some_and(|creator| after.roles_of(&creator).is_none())
         });
         Ok(ends_of(&links).collect())
@@ -94,7 +98,8 @@ impl Service {
             .config;
         let nothing = BucketConfig::default();
         let mut all = changes_of_bucket(&self.encryption, &owner, name, &config, &nothing);
-        // The bucket is empty, so nothing is left to protect.
+        // Only an empty bucket can be removed, so the end of its safeguards and of its `Deny`
+        // statements affects no file.
         all.retain(|consequence| !matches!(consequence.topic, Topic::Protection | Topic::Deny));
 
         all.extend(ends_of(&self.links_into(name).await?));

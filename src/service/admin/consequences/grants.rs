@@ -44,6 +44,7 @@ impl Service {
     pub async fn grants(&self, filter: &GrantFilter) -> Result<Vec<GrantResponse>, Error> {
         self.require_locked()?;
         let mut path = filter.path.trim_start_matches('/').to_owned();
+        // A bare name stands for that bucket, and not for all whose names begin with it.
         if !path.is_empty() && !path.contains('/') {
             path.push('/');
         }
@@ -88,6 +89,7 @@ impl Service {
     /// Returns the grants in the settings of the owner, in its identities and in its buckets.
     fn grants_in_settings(&self) -> Result<Vec<Grant>, Error> {
         let mut grants = Vec::new();
+        // Adds the grants among `facts`, with the authors that their record `blob` has for them.
         let mut add = |blob: BlobId, authors: Option<&Encrypted<Authors>>, facts: Vec<Fact>| {
             let authors = self.blobs.open_authors(blob, authors);
             for fact in facts.into_iter().filter(Fact::needs_author) {
@@ -103,11 +105,13 @@ impl Service {
         let identities = self.identities()?;
         let facts = identity_facts(&identities);
         add(Identities::blob(owner), identities.authors.as_ref(), facts);
-        for bucket in self.buckets.list("", "", usize::MAX)? {
+        let all_buckets = self.buckets.list("", "", usize::MAX)?;
+        for bucket in all_buckets {
             let name = &bucket.name;
             let facts = self
                 .encryption
                 .facts_of_bucket(&settings, name, &bucket.config);
+            // The settings of a bucket are the record of its empty key.
             add(self.buckets.id(name, ""), bucket.authors.as_ref(), facts);
         }
         Ok(grants)
@@ -147,11 +151,14 @@ impl Service {
         authors.of(link_fact(link).fingerprint()).cloned()
     }
 
-    /// Returns the objects under `path` that have a public ACL. No record says who has set that.
+    /// Returns a grant for each object under `path` that has a public ACL. `path` is
+    /// `BUCKET/PREFIX`, or empty for all buckets. These grants have no author, because no record
+    /// says who has set an ACL.
     async fn public_files(&self, path: &str) -> Result<Vec<Grant>, Error> {
         let (only_bucket, prefix) = path.split_once('/').unwrap_or_default();
         let mut grants = Vec::new();
         for bucket in self.buckets.list(only_bucket, "", usize::MAX)? {
+            // The list also has the buckets whose names merely begin with `only_bucket`.
             if !path.is_empty() && bucket.name != only_bucket {
                 continue;
             }
@@ -160,6 +167,7 @@ impl Service {
             for (index, key) in keys.iter().enumerate() {
                 let path = format!("{name}/{key}");
                 let mut text = format!("public read access to {path}");
+                // The search has stopped at this key.
                 if index == MAX_FILES {
                     text += ", and perhaps to later files";
                 }
@@ -177,7 +185,8 @@ impl Service {
             if self.has_public_acl(bucket, &listed.key)? {
                 keys.push(listed.key);
             }
-            Ok(keys.len() <= MAX_FILES)
+            let wants_more = keys.len() <= MAX_FILES;
+            Ok(wants_more)
         };
         self.buckets.scan(bucket, prefix, visit).await?;
         Ok(keys)
@@ -193,11 +202,15 @@ impl Service {
             .is_some_and(|it| it.acl == Some(Acl::PublicRead)))
     }
 
-    /// Returns whether a grant may give or delete something under `path`. The evaluator of policies
-    /// decides that for a key or a role.
+    /// Returns whether the grant `fact` may give or delete something under `path`. Every grant
+    /// reaches the empty path. For a key or a role, the evaluator of policies decides. For any
+    /// other grant, its own path does.
     async fn may_reach(&self, fact: &Fact, path: &str) -> Result<bool, Error> {
+        if path.is_empty() {
+            return Ok(true);
+        }
         // An invited node stores the data of all buckets.
-        if path.is_empty() || fact.topic == Topic::Invitation {
+        if fact.topic == Topic::Invitation {
             return Ok(true);
         }
         let holder = if fact.topic == Topic::Key {
@@ -208,6 +221,8 @@ impl Service {
             // A fact without a path, such as a domain, is about no files.
             return Ok(!fact.path.is_empty() && fact.overlaps(path));
         };
+        // The holder reaches the files if it may read, list, write or delete them, or may give
+        // itself such a right.
         for action in [
             Action::GetObject,
             Action::GetObjectVersion,

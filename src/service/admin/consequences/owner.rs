@@ -51,6 +51,8 @@ impl Encryption {
         facts
     }
 
+    /// Returns one fact for the webhook `name`, and one for each bucket whose admins may use it. If
+    /// this node cannot decrypt the endpoint, the text names no server.
     fn webhook_facts(&self, name: &str, webhook: &Webhook) -> Vec<Fact> {
         let Webhook {
             buckets,
@@ -64,6 +66,7 @@ impl Encryption {
         let server = server.unwrap_or("a server".to_owned());
         let text = format!("the webhook {name}, which posts events to {server}");
         let fact = |path: &str, text| Fact::new(Kind::Grant, Topic::Webhook, name, path, text);
+        // The webhook itself is about no files, so its path is empty.
         let mut facts = vec![fact("", text).with_detail(endpoint)];
         for bucket in buckets {
             let text = format!("the use of the webhook {name} by the admins of {bucket}");
@@ -73,6 +76,8 @@ impl Encryption {
     }
 }
 
+/// Returns the fact of the access log of the site or bucket `name`. It is a grant, because whoever
+/// reads the target bucket learns of the requests.
 pub(super) fn access_log_fact(name: &str, log: &AccessLog) -> Fact {
     let AccessLog {
         to,
@@ -114,7 +119,11 @@ pub fn identity_facts(identities: &Identities) -> Vec<Fact> {
             scope,
             id: _,
         } = role;
-        let claims = Vec::from_iter(claims.iter().map(|(name, value)| format!("{name}={value}")));
+        let claims = Vec::from_iter(
+            claims
+                .iter()
+                .map(|(claim, value)| format!("{claim}={value}")),
+        );
         let text = format!(
             "the role {name} ({}) for the users of {provider} with {}",
             scope.entries().join(" "),

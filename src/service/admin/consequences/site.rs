@@ -56,6 +56,8 @@ fn fact(kind: Kind, topic: Topic, site: &str, text: String) -> Fact {
     Fact::new(kind, topic, site, &format!("{site}/"), text)
 }
 
+/// Adds the facts of the origin `name`: its servers, the paths that proxy rules may reach there,
+/// the paths that need no login, and the cookies and headers that are reserved for it.
 fn add_origin(facts: &mut Vec<Fact>, site: &str, (name, origin): (&String, &OriginSettings)) {
     let OriginSettings {
         urls,
@@ -91,7 +93,8 @@ fn add_origin(facts: &mut Vec<Fact>, site: &str, (name, origin): (&String, &Orig
         let text = format!("the way to the origin {name} without a login, for {place}");
         facts.push(fact(Kind::Route, Topic::Site, site, text));
     }
-    // Without these, an origin would learn the sessions of visitors, or believe a forged identity.
+    // A reservation is a guard. Without it, another origin would get the session cookies of
+    // visitors, or believe an identity that a visitor has forged in a header.
     for (names, what) in [(own_cookies, "cookie"), (copy_headers, "header")] {
         for reserved in names {
             let text = format!("the reservation of the {what} {reserved} for {name} of {site}");
@@ -130,21 +133,25 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, settings: &Sit
         fact(Kind::Restriction, Topic::Guard, site, text)
     };
 
-    // Returns the fact of a guard that has a list of logins or signers. A visitor must be in the
-    // lists of all rules for a place. So if there are several, the list becomes the fact's detail,
-    // and removing one of the rules shows as lifting a guard.
-    let guard_with_list = |what: &str, list_of: fn(&SiteRule) -> &Option<Vec<String>>| {
-        let has_list_here =
-            |it: &&SiteRule| it.host == *host && it.path == *path && list_of(it).is_some();
-        if settings.rules.iter().filter(has_list_here).count() > 1 {
-            guard(what).with_detail(list_of(rule))
-        } else {
-            guard(what)
+    // If several rules for one place have passwords, a visitor must pass them all, so removing one
+    // of the rules lifts a guard. But their facts would be equal, and the remaining one would hide
+    // the removal. In that case, each fact therefore gets its logins as a detail. The same holds
+    // for signatures and their signers.
+    let mut password_rules = 0;
+    let mut signature_rules = 0;
+    for other in &settings.rules {
+        if other.host == *host && other.path == *path {
+            password_rules += usize::from(other.password.is_some());
+            signature_rules += usize::from(other.signed_by.is_some());
         }
-    };
+    }
 
     if let Some(logins) = password {
-        facts.push(guard_with_list("password", |it| &it.password));
+        let mut password_guard = guard("password");
+        if password_rules > 1 {
+            password_guard = password_guard.with_detail(logins);
+        }
+        facts.push(password_guard);
         for login in logins {
             let user = login.split(':').next().unwrap_or_default();
             let text = format!("the login {user} for {place}");
@@ -158,7 +165,11 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, settings: &Sit
         facts.push(guard("rate limit").with_detail(rate));
     }
     if let Some(names) = signed_by {
-        facts.push(guard_with_list("need of a signature", |it| &it.signed_by));
+        let mut signature_guard = guard("need of a signature");
+        if signature_rules > 1 {
+            signature_guard = signature_guard.with_detail(names);
+        }
+        facts.push(signature_guard);
         for name in names {
             let text = format!("the URLs and cookies that {name} signs for {place}");
             facts.push(
@@ -178,8 +189,11 @@ fn add_guards(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, settings: &Sit
     }
 }
 
-/// Adds the fact of the other settings of a rule, which decide where a response comes from, and who
-/// shares it. `later` are the rules that follow it.
+/// Adds one fact for the settings of `rule` that are not guards, if it has any. They decide where a
+/// response comes from, and who shares it.
+///
+/// `later` are the rules that follow it. The places of those that may override it are part of the
+/// fact's detail, so that a new order of the rules shows as a change.
 fn add_route(facts: &mut Vec<Fact>, site: &str, rule: &SiteRule, later: &[SiteRule]) {
     let place = place_of(site, rule.host.as_deref(), &rule.path);
     if let Some(routing) = routing_of(rule) {
@@ -230,9 +244,10 @@ fn may_overlap(one: &SiteRule, other: &SiteRule) -> bool {
 }
 
 impl Service {
-    /// Returns what giving the bucket `name` the settings `site` does to things outside those
-    /// settings. The first site ends all undeclared host names. Fails if a new guard would cover a
-    /// public object.
+    /// Returns the consequences that giving the bucket `name` the settings `site` has outside those
+    /// settings: for the passwords of its live release, and for undeclared host names, which stop
+    /// working when the first site gets a host name. Fails if a new guard would cover a public
+    /// object.
     pub async fn side_effects_of_site(
         &self,
         name: &str,
@@ -253,8 +268,9 @@ impl Service {
         Ok(consequences)
     }
 
-    /// Returns what the settings `site` do to the passwords of the live release. A site that no
-    /// longer uses its releases loses them, unless its rules have them too.
+    /// Returns what the settings `site` do to the passwords of the live release. They begin to
+    /// apply if the site starts to use its releases. They end if it stops, except where a rule of
+    /// `site` requires a password too.
     async fn changes_of_release_passwords(
         &self,
         name: &str,

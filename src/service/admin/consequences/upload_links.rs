@@ -19,16 +19,19 @@ impl Blobs {
     ) -> Result<Vec<Consequence>, Error> {
         let mut consequences = Vec::new();
         // Most changes need not read the links.
-        if !may_differ(before, after) {
+        if !may_affect_uploads(before, after) {
             return Ok(consequences);
         }
         let root = path_of(name, "");
         let access = self.driver.access()?;
         for link in self.store.links(self.store.identity().owner())? {
             let is_valid = || access.check_stored_link(&link, self.driver.now()).is_ok();
-            if link.quota.is_none() || !link.path.starts_with(&root) || !is_valid() {
+            let takes_uploads = link.quota.is_some();
+            let is_into_bucket = link.path.starts_with(&root);
+            if !takes_uploads || !is_into_bucket || !is_valid() {
                 continue;
             }
+            // The fact has the link's path in decoded form, as `BUCKET/PREFIX`.
             let path = link_fact(&link).path;
             let (_, prefix) = path.split_once('/').unwrap_or_default();
             let refused_before = refuses_uploads(before, name, prefix);
@@ -37,7 +40,9 @@ impl Blobs {
             let (effect, verb) = match (refused_before, refused_after) {
                 (Truth::No, Truth::No) | (Truth::Yes, Truth::Yes) => continue,
                 (Truth::Maybe, Truth::Maybe) => (Effect::Changes, "changes"),
+                // More uploads are refused than before.
                 (Truth::No, _) | (_, Truth::Yes) => (Effect::Ends, "ends"),
+                // Fewer are refused.
                 (Truth::Yes, _) | (_, Truth::No) => (Effect::Exposes, "grants"),
             };
             consequences.push(Consequence {
@@ -51,7 +56,8 @@ impl Blobs {
     }
 }
 
-/// Returns whether a link's uploads under `prefix` are refused in the bucket `name`.
+/// Returns whether the bucket `name` refuses a link's uploads under `prefix`. A site or an eventual
+/// bucket refuses all of them. Any other bucket refuses those that would be public.
 fn refuses_uploads(config: &BucketConfig, name: &str, prefix: &str) -> Truth {
     if config.site.is_some() || config.is_eventual {
         return Truth::Yes;
@@ -60,7 +66,7 @@ fn refuses_uploads(config: &BucketConfig, name: &str, prefix: &str) -> Truth {
 }
 
 /// Returns whether any setting differs on which [`refuses_uploads`] depends.
-fn may_differ(one: &BucketConfig, other: &BucketConfig) -> bool {
+fn may_affect_uploads(one: &BucketConfig, other: &BucketConfig) -> bool {
     one.site.is_some() != other.site.is_some()
         || one.is_eventual != other.is_eventual
         || one.public != other.public

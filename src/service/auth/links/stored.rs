@@ -148,7 +148,9 @@ impl Service {
         };
         let blob = link.id().blob(self.buckets.owner);
         let facts = [link_fact(&link)];
-        link.authors = self.blobs.sign_facts(blob, None, principal, &[], &facts);
+        link.authors = self
+            .blobs
+            .updated_authors(blob, None, principal, &[], &facts);
         self.write_link(link.clone(), Precondition::Absent).await?;
         Ok((link, secret))
     }
@@ -279,7 +281,9 @@ impl Service {
             .check_stored_link(link, self.now())
             .map_err(Denial::Link)?;
         let creator = match self.subject_of(link)? {
-            Some(subject) => subject.map(Arc::new).map(Identity::Subject),
+            Some(Ok(person)) => Ok(Identity::Subject(Arc::new(person))),
+            Some(Err(role_ended)) => Err(role_ended),
+            // A key has created the link.
             None => self.identity_of(link.creator).await?,
         };
         Ok(creator.map_err(Denial::Link)?)

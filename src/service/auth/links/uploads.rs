@@ -68,6 +68,8 @@ struct ArrivingUpload<'a> {
 }
 
 impl LinkUploads {
+    /// Begins to count the bytes of an upload by `link`, of whose quota `quota_left` bytes are
+    /// left.
     fn begin(&self, link: LinkId, quota_left: u64) -> ArrivingUpload<'_> {
         ArrivingUpload {
             uploads: self,
@@ -79,8 +81,8 @@ impl LinkUploads {
 }
 
 impl ArrivingUpload<'_> {
-    /// Counts a chunk, and returns it. Fails if it does not fit into the link's quota together with
-    /// all bytes that have arrived by that link.
+    /// Counts a chunk, and returns it. Fails if it does not fit into the rest of the link's quota,
+    /// together with the bytes of all uploads by that link that are in progress at this node.
     fn take(&mut self, chunk: Bytes) -> Result<Bytes, Error> {
         let mut arrived = self.uploads.arrived.lock();
         let length = chunk.len() as u64;
@@ -98,9 +100,10 @@ impl ArrivingUpload<'_> {
 impl Drop for ArrivingUpload<'_> {
     fn drop(&mut self) {
         let mut arrived = self.uploads.arrived.lock();
-        let others = arrived.remove(&self.link).unwrap_or(0) - self.bytes;
-        if others > 0 {
-            arrived.insert(self.link, others);
+        // Subtract this upload from the link's total, and keep no entry for a total of 0.
+        let bytes_of_others = arrived.remove(&self.link).unwrap_or(0) - self.bytes;
+        if bytes_of_others > 0 {
+            arrived.insert(self.link, bytes_of_others);
         }
     }
 }
@@ -261,8 +264,9 @@ impl Service {
         Ok(bucket)
     }
 
-    /// Chooses a free key for an upload by a link to `folder`: the object's own key, or else its key
-    /// in the client's `visit`, or else its key in a new random visit.
+    /// Chooses a free key for an upload by a link to `folder`: the object's own key, or else its
+    /// key in the client's `visit`, or else its key in a new random visit. A visit is a secret that
+    /// a client sends with several uploads, so that they get the same prefix.
     ///
     /// A link that does not allow reading never gets the object's own key, so that its holder
     /// cannot learn which names the files of other people have.
@@ -412,7 +416,8 @@ fn clean_headers(object: &mut Object) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the key that `key` gets in a visit to `folder`: `in/upload-3f9a1c07b2e4/tax/scan.pdf`.
+/// Returns the key that `key` gets in a visit to `folder`. Without the right to read,
+/// `in/tax/scan.pdf` moves into a folder of the visit: `in/upload-3f9a1c07b2e4/tax/scan.pdf`.
 /// People who may read expect their file next to the others, so they get `in/tax/3f9a1c-scan.pdf`.
 fn key_of_visit(key: &str, folder: &str, may_read: bool, visit: &[u8]) -> String {
     // The hash keeps a visitor from choosing the folder of another one.

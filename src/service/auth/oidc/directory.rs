@@ -42,9 +42,9 @@ struct Entry {
     /// The latest answer, or why there has never been one.
     published: Result<Arc<Published>, String>,
     /// When the next request is to fetch again.
-    due: Instant,
+    next_fetch: Instant,
     /// From when an unknown signature may cause a fetch.
-    next_search: Instant,
+    next_early_fetch: Instant,
 }
 
 /// A provider's metadata (OpenID Connect Discovery, section 3), with its keys.
@@ -63,7 +63,8 @@ pub(super) struct Published {
 }
 
 impl Directory {
-    /// Returns the public keys of a provider.
+    /// Returns the public keys of a provider: those in its settings, or else those that it
+    /// publishes.
     pub(super) async fn keys(&self, name: &str, provider: &Provider) -> Result<Arc<KeySet>, Error> {
         match configured_keys(provider) {
             Some(keys) => Ok(keys),
@@ -71,7 +72,8 @@ impl Directory {
         }
     }
 
-    /// Like [`Self::keys`], but asks the provider again unless that was done within a minute.
+    /// Returns the public keys of a provider after a signature has matched none of the known ones.
+    /// Fetches them again ahead of time, but at most once in [`MIN_PAUSE`].
     pub(super) async fn newer_keys(
         &self,
         name: &str,
@@ -80,10 +82,11 @@ impl Directory {
         let entry = self.entry(name, provider);
         let mut entry = entry.lock().await;
         let now = Instant::now();
-        if now >= entry.next_search {
-            entry.next_search = now + MIN_PAUSE;
-            entry.due = now;
+        if now >= entry.next_early_fetch {
+            entry.next_early_fetch = now + MIN_PAUSE;
+            entry.next_fetch = now;
         }
+        // `keys` takes this lock again.
         drop(entry);
         self.keys(name, provider).await
     }
@@ -97,21 +100,22 @@ impl Directory {
     ) -> Result<Arc<Published>, Error> {
         let entry = self.entry(name, provider);
         let mut entry = entry.lock().await;
-        if Instant::now() >= entry.due {
+        if Instant::now() >= entry.next_fetch {
             // The client may leave during the fetch, and the next must not begin at once.
-            entry.due = Instant::now() + RETRY_PAUSE;
+            entry.next_fetch = Instant::now() + RETRY_PAUSE;
             match discover(provider).await {
                 Ok(published) => {
                     entry.published = Ok(Arc::new(published));
-                    entry.due = Instant::now() + LIFETIME;
+                    entry.next_fetch = Instant::now() + LIFETIME;
                 }
                 Err(why) => {
                     tracing::warn!(provider = name, "cannot fetch the provider's keys: {why}");
+                    // With earlier keys that still serve, the next attempt is less urgent.
                     if entry.published.is_ok() {
-                        entry.due = Instant::now() + MIN_PAUSE;
+                        entry.next_fetch = Instant::now() + MIN_PAUSE;
                     } else {
                         entry.published = Err(why);
-                        entry.due = Instant::now() + RETRY_PAUSE;
+                        entry.next_fetch = Instant::now() + RETRY_PAUSE;
                     }
                 }
             }
@@ -129,13 +133,14 @@ impl Directory {
         {
             return Arc::clone(entry);
         }
+        // Forget the removed providers. The others are fetched again when they are needed.
         if entries.len() >= MAX_ENTRIES {
             entries.clear();
         }
         let entry = Arc::new(Mutex::new(Entry {
             published: Err("it has not answered yet".to_owned()),
-            due: Instant::now(),
-            next_search: Instant::now(),
+            next_fetch: Instant::now(),
+            next_early_fetch: Instant::now(),
         }));
         entries.insert(name.to_owned(), (provider.clone(), Arc::clone(&entry)));
         entry
@@ -146,7 +151,8 @@ fn configured_keys(provider: &Provider) -> Option<Arc<KeySet>> {
     KeySet::parse(provider.jwks.as_ref()?.as_bytes()).map(Arc::new)
 }
 
-/// Fetches the metadata and the keys of a provider.
+/// Fetches the metadata of a provider, and its keys unless its settings have them. Fails if the
+/// metadata names another issuer.
 async fn discover(provider: &Provider) -> Result<Published, String> {
     let issuer = provider.issuer.trim_end_matches('/');
     let url = format!("{issuer}/.well-known/openid-configuration");
