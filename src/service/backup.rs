@@ -93,7 +93,8 @@ impl Service {
         stream::select(queued_frames, producer)
     }
 
-    /// Sends the database and all blocks that the client needs, and returns the manifest.
+    /// Sends the database and all blocks that the client needs, and returns the manifest. Meanwhile
+    /// a hold makes the nodes keep deleted files in their trash, so that no block disappears.
     fn send_backup<'a>(
         &'a self,
         request: BackupRequest,

@@ -170,7 +170,7 @@ impl Service {
         limit: usize,
     ) -> Result<Vec<Bucket>, Error> {
         principal.require_key()?;
-        // No bucket has the empty name, and `arn:aws:s3:::*` matches it.
+        // The empty name stands for all buckets: `arn:aws:s3:::*` matches it, and no bucket has it.
         self.authorize_unless_denied(principal, Action::ListAllMyBuckets, Resource::Bucket(""))?;
         let patterns = self.bucket_patterns(principal)?;
         let may_see = |bucket: &Bucket| {
@@ -179,6 +179,7 @@ impl Service {
                 .is_ok()
         };
         let read = || {
+            // A bucket may match several patterns. The map removes duplicates, and sorts.
             let mut by_name = BTreeMap::new();
             for pattern in &patterns {
                 let matching = self
@@ -541,6 +542,7 @@ impl Buckets {
     ) -> Result<Vec<Consequence>, Error> {
         self.blobs.barriers.pass().await?;
         let consent = Consent::by_node();
+        // The node's own consent accepts every consequence, and collects them.
         self.check_configure_of(&consent, &self.bucket_or_new(name)?, change)?;
         Ok(consent.accepted())
     }
@@ -573,7 +575,8 @@ impl Buckets {
     }
 
     /// Checks a change of the bucket `name` from `before` to `after`, and fails unless `consent`
-    /// accepts its consequences. Returns the updated `authors`, to store with the new settings.
+    /// accepts its consequences. `authors` records who has made each grant of the bucket. Returns
+    /// that record as it is after the change, to store with the new settings.
     fn accept_change(
         &self,
         consent: &Consent,
@@ -594,12 +597,16 @@ impl Buckets {
         consequences.extend(self.blobs.changes_of_upload_links(name, before, after)?);
         self.blobs.accept(consent, consequences)?;
 
-        let before = encryption.facts_of_bucket(&owner, name, before);
-        let after = encryption.facts_of_bucket(&owner, name, after);
-        let blob = self.id(name, "");
-        Ok(self
-            .blobs
-            .updated_authors(blob, authors, &consent.author, &before, &after))
+        let old_facts = encryption.facts_of_bucket(&owner, name, before);
+        let new_facts = encryption.facts_of_bucket(&owner, name, after);
+        let settings_record = self.id(name, "");
+        Ok(self.blobs.updated_authors(
+            settings_record,
+            authors,
+            &consent.author,
+            &old_facts,
+            &new_facts,
+        ))
     }
 
     /// Applies `change` to a copy of the bucket's settings, checks the result, and returns the edit
@@ -691,15 +698,18 @@ impl Buckets {
         let defaults = BucketConfig::default();
         let whole = Resource::Bucket(&bucket.name);
         let may = |action| self.blobs.authorizer.permits(author, action, whole);
-        // No action of S3 changes a quota.
+        // Whoever may set the bucket's policy is its admin. But no action of S3 changes a quota, so
+        // removing one also needs `Action::Admin`.
         let is_admin =
             may(Action::PutBucketPolicy)? && (!bucket.config.has_quota() || may(Action::Admin)?);
+        // This node's defaults may differ from the general ones, and neither set counts.
         let has_settings = bucket.config != defaults && bucket.config != self.default_config();
         if has_settings && !is_admin {
             return Err(Denial::HasSettings.into());
         }
         let mut owner = self.owner_settings()?;
         self.forget_removed(&mut owner)?;
+        // An access log that writes into this bucket needs a lifecycle rule, which `defaults` lack.
         access_logs::check_settings(&owner, &bucket.name, &defaults)
     }
 
@@ -782,7 +792,8 @@ fn settings_record(store: &Store, owner: OwnerId, bucket: &str) -> Result<Record
 fn check_may_create(authorizer: &Authorizer, author: &Principal, name: &str) -> Result<(), Error> {
     let bucket = Resource::Bucket(name);
     authorizer.check_own(author, Action::CreateBucket, bucket)?;
-    // A permission that names a host may be meant only for purging that host's cache.
+    // A permission that names a host may be meant only for purging that host's cache. So creating
+    // a bucket with such a name needs a further right, which shows that more was meant.
     if is_host_name(name) {
         let has_wider_right = authorizer.permits(author, Action::CreateBlob, Resource::Node)?
             || authorizer.permits(author, Action::PutBucketAcl, bucket)?;

@@ -75,7 +75,8 @@ impl Encryption {
         Err(Error::Conflict("no-encryption", why.to_owned()))
     }
 
-    /// Returns the keys that this node has now.
+    /// Returns the keys that this node has now: the current one from the ledger, those that it had
+    /// at its start, and the earlier ones from their record. The result is cached.
     pub(crate) fn keyring(&self) -> Result<Arc<Keyring>, Error> {
         let sources = &*self.0;
         let blob = EarlierKeys::blob(sources.owner);
@@ -90,8 +91,8 @@ impl Encryption {
         let known = sources.known.clone().unwrap_or_default();
         let keyring = Keyring::new(sources.owner, current, &known, &self.earlier_keys()?);
         let keyring = Arc::new(keyring);
-        // The current key arrives with the ledger, which the revision of this record does not show.
-        // So a keyring without it is not cached.
+        // The cache is renewed only when the record of the earlier keys changes, but the current
+        // key arrives with the ledger. So a keyring without it is not cached, or it would stay.
         if keyring.current().is_ok() {
             *sources.cached.write() = Some((revision, Arc::clone(&keyring)));
         }

@@ -118,6 +118,7 @@ impl MultipartUploads {
     /// Returns whether `client` has begun this upload, or has the right to abort the uploads of
     /// others. All clients without a key count as one. The caller checks the right to upload.
     fn may_continue(&self, client: &Principal, upload: &Upload) -> Result<bool, Error> {
+        // An upload is charged to the key that began it. Without a key, both numbers are `None`.
         let initiator = upload.charged_to.map(|charged| charged.key);
         if initiator == client.identity.number() {
             return Ok(true);

@@ -126,7 +126,10 @@ impl Service {
     }
 
     /// Returns the client that the pools charge for a request, and the id of its access key for the
-    /// log. A request without a key is charged to its address.
+    /// log. Also notes the use of an issued key.
+    ///
+    /// A request without a key is charged to its address, except at an open node, where all clients
+    /// count as one. All links of one creator count as one client, with the id `link:CREATOR`.
     pub fn identify(&self, principal: &Principal, address: IpAddr) -> (Client, Option<String>) {
         let identity = &principal.identity;
         if matches!(identity, Identity::Everybody) {
@@ -142,13 +145,14 @@ impl Service {
             return (Client::Key(number), self.public_id_of(identity));
         };
 
-        // A link may come from the admin key of another node, whose id this node does not know.
-        let creator = if matches!(creator, Identity::Admin) {
+        // The link may come from the admin key or the root key of another node. This node does not
+        // know the ids of those, so it uses a word instead.
+        let creator_id = if matches!(creator, Identity::Admin) {
             "admin".to_owned()
         } else {
             self.public_id_of(creator).unwrap_or("root".to_owned())
         };
-        (Client::Links(number), Some(format!("link:{creator}")))
+        (Client::Links(number), Some(format!("link:{creator_id}")))
     }
 
     /// Returns the id by which operators know a key or a subject. Returns `None` for any other

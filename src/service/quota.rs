@@ -244,8 +244,8 @@ impl Quotas {
         self.reserve(demand).await
     }
 
-    /// Reserves the space that a stored `version` of the record `blob` needs with other `tags`.
-    /// Fewer tags always fit.
+    /// Reserves the space that a stored `version` of the record `blob` needs once `tags` replace
+    /// its present tags. Reserves nothing if the tags do not grow, or outside buckets.
     pub(crate) async fn reserve_tags(
         &self,
         blob: BlobId,

@@ -160,7 +160,7 @@ impl Service {
         }
     }
 
-    /// Finds what the client asked for when it got `found`, as the store has it now.
+    /// Repeats the lookup that has returned `found`, against the present state of the store.
     fn find_again(&self, found: &Found) -> Result<Found, Error> {
         match found.requested {
             Requested::Winner => self.find(found.blob, None),
@@ -353,7 +353,8 @@ impl Service {
         Ok(self.reader.open(file, found.view.take(), range).await?)
     }
 
-    /// Describes for the block reader the file that `writer` has written to the record `blob`.
+    /// Returns what the block reader needs to read `extent`, including its keys if it is encrypted.
+    /// `extent` is the content that the node `writer` has written to the record `blob`.
     pub(crate) fn file_of(
         &self,
         blob: BlobId,

@@ -256,7 +256,8 @@ impl Service {
         Ok(())
     }
 
-    /// Decrypts the site of the bucket `name`. A site whose key is missing still keeps its names.
+    /// Decrypts the site of the bucket `name`. If that fails, the record has `lacks_key`, and only
+    /// the site's host names, which are stored in plain form.
     fn site_record(&self, name: String, stored: StoredSite) -> SiteRecord {
         let opened = self.encryption.open_site(&name, &stored);
         SiteRecord {

@@ -63,7 +63,8 @@ struct TrashCursor {
 }
 
 impl TrashCursor {
-    /// Decodes the `after` of a request. Without one, returns the beginning.
+    /// Decodes the cursor in the `after` of a request. Without one, returns a cursor for the first
+    /// page. Only then is `since` read; the later cursors carry it along.
     fn parse(after: Option<&str>, since: Option<&str>, now: WallTime) -> Result<Self, Error> {
         let Some(after) = after else {
             return Ok(Self {
@@ -77,7 +78,7 @@ impl TrashCursor {
             .map_err(|_| invalid("`after` must be the `next` of an earlier response."))
     }
 
-    /// Returns the `next` of a page that ends with the entry `last`.
+    /// Encodes the cursor that continues after the entry `last`, for the `next` of a response.
     fn next(&self, last: EntryName) -> Result<String, Error> {
         let cursor = Self {
             after: Some(last),
@@ -99,7 +100,8 @@ impl Service {
         Ok(self.owner_settings()?.trash.unwrap_or_default())
     }
 
-    /// Sets how long the files that are removed from now on stay in the trash.
+    /// Sets how long the files that are removed from now on stay in the trash, and waits briefly
+    /// until the live nodes know the new period.
     pub async fn set_trash_period(
         &self,
         consent: &Consent,
@@ -153,11 +155,12 @@ impl Service {
         Ok(page)
     }
 
-    /// Describes an entry, except for whether it is complete. Returns `None` if it was restored.
+    /// Describes an entry. Leaves `complete` false, for the caller to fill in. Returns `None` if
+    /// the entry was restored, which means that its place has the same file again.
     fn describe_entry(&self, entry: &TrashEntry) -> Result<Option<TrashedFile>, Error> {
         let payload = &self.encryption.try_decrypt(entry.blob, payload_of(entry)?);
         let id = TrashId::of(&entry.version);
-        let blob = self.guid_for(entry, payload);
+        let blob = self.guid_to_restore_to(entry, payload);
         let record = self.store.blob(blob)?.unwrap_or_default();
         let successor = if id.is_in(&record) {
             // This node has not heard of the removal yet, so it knows no successor.
@@ -166,7 +169,7 @@ impl Service {
             record.winner()
         };
         let current = successor.and_then(|version| version.content.payload());
-        // The plain original of a file that is now encrypted stays in the list.
+        // An encrypted copy does not count as the same file, so its plain original stays listed.
         if let Some(current) = current
             && current.is_encrypted() == payload.is_encrypted()
             && rewrite::is_same_file(&self.encryption.try_decrypt(blob, current), payload)
@@ -218,7 +221,8 @@ impl Service {
         })
     }
 
-    /// Finds an entry whose content the principal may read.
+    /// Finds the version `id` of the file at `path` in the trash. Fails unless the principal is an
+    /// admin, and may read that file.
     async fn find_entry(
         &self,
         principal: &Principal,
@@ -227,6 +231,7 @@ impl Service {
     ) -> Result<TrashEntry, Error> {
         self.authorize(principal, Action::Admin, Resource::Node)?;
         let mut entries = MergedEntries::new(self, path, None);
+        // The versions of the file at exactly `path` come first, so stop at any other file.
         while let Some(entry) = entries.next().await?
             && TrashPath::of(&entry.name()) == *path
         {
@@ -254,8 +259,9 @@ impl Service {
                        `gossip-cdn doctor`.";
             return Err(Error::Busy(5, why.to_owned()));
         };
-        // The list of emptyings is bounded. Its oldest may make room only if every node has applied
-        // it, so first have the nodes apply the present list.
+        // An emptying is added to a replicated list, which each node applies to its own trash. If
+        // the list is full, its oldest item is dropped, but only if every node has applied it. So
+        // first have the nodes apply the present list.
         let apply = || self.ask_nodes(Audience::All, TrashRequest::ApplyEmptyings);
         let have_all_applied = apply().await?.missing.is_empty();
 
@@ -277,14 +283,15 @@ impl Service {
         adding.await?;
         self.blobs.make_visible(blob).await;
         let missing = apply().await?.missing;
-        // The caller's next delete must get a later date, even at a node whose clock is behind.
+        // The emptying erases what was removed up to `time`. Wait until even a slow clock is past
+        // that, so that a file which the caller deletes next is not erased.
         tokio::time::sleep(Duration::from_millis(TOLERANCE)).await;
         Ok(EmptiedResponse { missing })
     }
 
     /// Returns the GUID to which `payload` would be restored: that of its bucket and key, or that
     /// of `entry` for a blob outside buckets.
-    fn guid_for(&self, entry: &TrashEntry, payload: &Payload) -> BlobId {
+    fn guid_to_restore_to(&self, entry: &TrashEntry, payload: &Payload) -> BlobId {
         match payload.object() {
             Some(object) => self.buckets.id(&object.bucket, &object.key),
             None => entry.blob,

@@ -35,8 +35,9 @@ pub const MAX_WAITING: u64 = 1_000_000;
 const SECRET_PREFIX: &str = "whsec_";
 
 impl Service {
-    /// Describes a client's request for the events of its writes. Returns `None` if this node lacks
-    /// the key that hides it from guests, which is no reason to refuse a write.
+    /// Returns what bucket events say about the client of a write, encrypted to hide it from
+    /// guests. `request` is the request's id, and `agent` its `User-Agent`. Returns `None` if this
+    /// node lacks the data key, because that is no reason to refuse the write.
     pub fn writer_of(
         &self,
         principal: &Principal,
@@ -44,9 +45,9 @@ impl Service {
         request: String,
         agent: Option<&str>,
     ) -> Option<Box<Confidential<Writer>>> {
-        let (_, key) = self.identify(principal, address);
+        let (_, key_id) = self.identify(principal, address);
         let writer = Writer {
-            key: key.as_deref().map(shortened),
+            key: key_id.as_deref().map(shortened),
             address: address.to_canonical(),
             request,
             agent: shortened(agent.unwrap_or_default()),
@@ -203,7 +204,7 @@ pub fn check_rules(settings: &OwnerSettings, rules: &[EventRule]) -> Result<(), 
 
 /// Checks that `author` may give `bucket` the event rules in `after`. A receiver that refuses one
 /// bucket's events holds up those of all others, so a bucket's own admin can only use a webhook
-/// that names the bucket, or that it uses already.
+/// that names the bucket, or that the bucket uses already. An admin of the network can use any.
 pub(crate) fn check_may_use_webhooks(
     authorizer: &Authorizer,
     author: &Principal,

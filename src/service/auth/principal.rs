@@ -126,7 +126,8 @@ impl Principal {
         }
     }
 
-    /// Returns the node as it applies the lifecycle rule with that id.
+    /// Returns the principal as which the node applies the lifecycle rule `id`. It has the rights
+    /// of the admin.
     pub(crate) fn of_rule(id: &str) -> Self {
         Self {
             origin: Origin::Rule(id.into()),
@@ -149,6 +150,7 @@ impl Principal {
     }
 
     /// Returns the principal of a client whose link allows reading `shared`, and no uploads.
+    /// `creator` has made the link, and is `None` for the visitor of a site.
     pub fn reader_of(shared: Shared, creator: Option<(Creator, Identity)>) -> Self {
         Self::of(Identity::Link(Arc::new(LinkAccess {
             shared,
@@ -163,7 +165,7 @@ impl Principal {
         if !self.is_above_policies() {
             let mut circumstances = circumstances();
             if self.has_key() {
-                // A page that attacks by DNS rebinding has no key.
+                // A page that attacks by DNS rebinding has no key, so this request is not from one.
                 circumstances.may_be_rebound = false;
             }
             self.circumstances = Some(Arc::new(circumstances));
@@ -171,8 +173,8 @@ impl Principal {
         self
     }
 
-    /// Returns this principal as if its request had the header `x-amz-acl: public-read`. There are
-    /// other ways to ask for that ACL, and a condition must hold for all of them.
+    /// Returns this principal as if its request had the header `x-amz-acl: public-read`. A policy's
+    /// condition on that header then also applies to a client that asks for the ACL in another way.
     pub(super) fn with_public_acl(&self) -> Self {
         let mut principal = self.clone();
         if let Some(circumstances) = &mut principal.circumstances {
@@ -181,7 +183,8 @@ impl Principal {
         principal
     }
 
-    /// Returns whether no policy can restrict this principal.
+    /// Returns whether no policy can restrict this principal: it has all rights, and does not use
+    /// a temporary key. (`Everybody` is any client of an open node.)
     pub fn is_above_policies(&self) -> bool {
         let has_all_rights = matches!(
             self.identity,
@@ -284,7 +287,10 @@ impl Identity {
             Self::Root => Some(ROOT),
             Self::Issued(key) => Some(key.id.0),
             Self::Subject(subject) => Some(subject.number().0),
-            Self::Link(link) => link.creator.as_ref()?.1.number(),
+            Self::Link(link) => {
+                let (_, creator) = link.creator.as_ref()?;
+                creator.number()
+            }
             Self::Everybody | Self::Anonymous | Self::Rejected(_) => None,
         }
     }

@@ -52,6 +52,7 @@ impl Service {
         self.await_ledger().await?;
         let access = self.driver.access()?;
         let entry = access.ledger().find(public_id).ok();
+        // A signer of temporary keys belongs to the nodes, so it counts as unknown here.
         let entry = entry.filter(|entry| !entry.key.is_signer());
         let entry = entry.ok_or(LedgerError::Unknown)?;
         if entry.rotation.is_some() {
@@ -77,6 +78,7 @@ impl Service {
             ..entry.key.clone()
         };
         let scope = &successor.scope;
+        // The consequences to confirm: the successor gains the rights, and the old key loses them.
         let begun = key_fact(&format!("that succeeds {public_id}"), scope).begins();
         let mut ended = key_fact(public_id, scope).ends();
         if let Some(ended) = &mut ended {
@@ -89,7 +91,7 @@ impl Service {
         Ok(successor)
     }
 
-    /// Notes that a client has used the issued key `id` now.
+    /// Notes in memory that a client has used the issued key `id` in the current hour.
     pub(crate) fn note_use(&self, id: KeyId) {
         let hour = WallTime(self.now().0 / HOUR * HOUR);
         let uses = &self.auth.key_uses.0;

@@ -103,16 +103,16 @@ fn sealing_key_of(signer: &IssuedKey) -> DataKey {
     .into()
 }
 
-/// Derives the secret of the temporary key `id`. `parent` is the secret of the key whose rights it
-/// has, if any.
+/// Derives the secret of the temporary key `id`. `sealing_key` has encrypted its `token`. `parent`
+/// is the secret of the key whose rights it has, if any.
 fn secret_of_temporary_key(
-    signer: &DataKey,
+    sealing_key: &DataKey,
     id: &str,
     token: &str,
     parent: Option<&Secret>,
 ) -> Secret {
     let inputs = [id, token, parent.map_or("", Secret::reveal)].map(str::as_bytes);
-    let hash = signer.keyed_hash("gossip-cdn 2027 secret of a temporary key", &inputs);
+    let hash = sealing_key.keyed_hash("gossip-cdn 2027 secret of a temporary key", &inputs);
     Secret::new(ContentHash(hash).to_string())
 }
 
@@ -153,6 +153,7 @@ impl Service {
             return Err(Denial::Session.into());
         }
         let key = self.find_lasting_key(key_id).await?.map_err(Denial::Key)?;
+        // A key that replaces another may have the same id, but has another number.
         if key.principal.identity.number() != principal.identity.number() {
             return Err(Denial::Key(Invalid::Revoked).into());
         }
@@ -181,9 +182,9 @@ impl Service {
 
         let random = u64::from_be_bytes(clock::random_bytes().map_err(Error::internal)?);
         let id = format!("{TEMPORARY_PREFIX}{random:016X}");
-        let (token, signer) = self.seal(&id, &terms).await?;
+        let (token, sealing_key) = self.seal(&id, &terms).await?;
         Ok(TemporaryKey {
-            secret: secret_of_temporary_key(&signer, &id, &token, parent),
+            secret: secret_of_temporary_key(&sealing_key, &id, &token, parent),
             id,
             token,
             until: terms.until,
@@ -197,7 +198,7 @@ impl Service {
         full_id: &str,
     ) -> Result<Result<KnownKey, Invalid>, Error> {
         let (id, token) = full_id.split_once('/').unwrap_or((full_id, ""));
-        let (terms, signer): (Terms, _) = match self.unseal(id, token).await? {
+        let (terms, sealing_key): (Terms, _) = match self.unseal(id, token).await? {
             Ok(opened) => opened,
             Err(why) => return Ok(Err(why)),
         };
@@ -212,7 +213,8 @@ impl Service {
                 let Ok(parent) = self.find_lasting_key(&parent_id).await? else {
                     return Ok(Err(Invalid::Revoked));
                 };
-                if parent.principal.identity.number() != Some(number) {
+                let was_replaced = parent.principal.identity.number() != Some(number);
+                if was_replaced {
                     return Ok(Err(Invalid::Revoked));
                 }
                 parent_secret = Some(parent.secret);
@@ -223,18 +225,20 @@ impl Service {
                 let ledger = access.ledger();
                 let has_signed_out =
                     is_sign_in && ledger.is_revoked(ledger_id(id, &subject), terms.until);
+                // `roles_of` returns `None` once any of the subject's roles has ended.
                 if has_signed_out || self.identities()?.roles_of(&subject).is_none() {
                     return Ok(Err(Invalid::Revoked));
                 }
                 Identity::Subject(Arc::new(subject)).into()
             }
         };
-        // Only the keys from STS are restricted. A person who has signed in may also share links.
+        // `temporary` restricts what the principal may do, so only a key from STS gets it. A person
+        // who has signed in may do more, such as sharing links.
         if !is_sign_in {
             let Terms { until, policy, .. } = terms;
             principal.temporary = Some(Arc::new(TemporaryTerms { until, policy }));
         }
-        let secret = secret_of_temporary_key(&signer, id, token, parent_secret.as_ref());
+        let secret = secret_of_temporary_key(&sealing_key, id, token, parent_secret.as_ref());
         Ok(Ok(KnownKey { secret, principal }))
     }
 
@@ -246,6 +250,7 @@ impl Service {
             let why = "A key from STS ends by itself, or with its parent key or its role.";
             return Err(Error::Conflict("no-session", why.to_owned()));
         };
+        // The ledger lists ended sessions among the revoked links, until they would have expired.
         let change = LedgerChange::RevokeLink {
             id: ledger_id(id, &subject),
             until: terms.until,
@@ -256,13 +261,13 @@ impl Service {
     }
 
     /// Encrypts `value` so that all nodes of this owner can read it, but only for `purpose`.
-    /// Returns the text, and the key of the signer that it names.
+    /// Returns the text, which begins with the id of a signer, and the key that has encrypted it.
     pub(super) async fn seal(
         &self,
         purpose: &str,
         value: &impl Serialize,
     ) -> Result<(String, DataKey), Error> {
-        let signer = self.signer().await?;
+        let signer = self.find_or_issue_signer().await?;
         let key = sealing_key_of(&signer);
         let json = serde_json::to_vec(value).map_err(Error::internal)?;
         let encrypted = key.encrypt_bytes(purpose.as_bytes(), "sealed", &json);
@@ -270,17 +275,20 @@ impl Service {
         Ok((URL_SAFE_NO_PAD.encode(bytes), key))
     }
 
-    /// Reverses [`Self::seal`]. The inner error says why `text` is not valid.
+    /// Decrypts a `text` that [`Self::seal`] has made for `purpose`. Returns the value, and the key
+    /// that has encrypted it. The inner error says why `text` is not valid, and the outer one that
+    /// this node cannot find out.
     pub(super) async fn unseal<T: serde::de::DeserializeOwned>(
         &self,
         purpose: &str,
         text: &str,
     ) -> Result<Result<(T, DataKey), Invalid>, Error> {
         let bytes = URL_SAFE_NO_PAD.decode(text).unwrap_or_default();
-        let Some((signer, encrypted)) = bytes.split_first_chunk() else {
+        let Some((signer_id, encrypted)) = bytes.split_first_chunk() else {
             return Ok(Err(Invalid::Unknown));
         };
-        let key = match self.valid_key(KeyId(u64::from_be_bytes(*signer))).await? {
+        let signer_id = KeyId(u64::from_be_bytes(*signer_id));
+        let key = match self.valid_key(signer_id).await? {
             // Only a signer counts. A client knows the secret of its own key, and could forge
             // tokens with that.
             Ok(signer) if signer.is_signer() => sealing_key_of(&signer),
@@ -297,7 +305,7 @@ impl Service {
     }
 
     /// Returns a valid signer. Issues one if this node knows none.
-    async fn signer(&self) -> Result<IssuedKey, Error> {
+    async fn find_or_issue_signer(&self) -> Result<IssuedKey, Error> {
         self.require_revocations()?;
         let _one_at_a_time = self.auth.issuing_signer.lock().await;
         let access = self.driver.access()?;

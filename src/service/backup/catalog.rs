@@ -51,7 +51,7 @@ pub(super) async fn send(
         let reading = spawn_blocking(move || read_page(&snapshot, &keyring, after));
         let page = reading.await.map_err(Error::internal)??;
         if page.last_key.is_none() {
-            break;
+            break; // No record is left.
         }
         after = page.last_key;
         damaged_records += page.damaged_records;
@@ -70,7 +70,8 @@ pub(super) async fn send(
     })
 }
 
-/// Reads the records that follow the key `after`, and encodes the entries of their files.
+/// Reads the records that follow the key `after`, and encodes the entries of their files as lines
+/// of JSON. Skips the records of other owners, and counts those that are damaged.
 fn read_page(
     snapshot: &Snapshot,
     keyring: &Keyring,
@@ -95,7 +96,8 @@ fn read_page(
     Ok(page)
 }
 
-/// Returns the entry of a record, if it is a blob or the current version of an object.
+/// Returns the entry of a record that has a blob or the current version of an object. Returns
+/// `None` for a deleted file, a part of a multipart upload, or an earlier (archived) version.
 fn entry_of(blob: BlobId, record: &Record, keyring: &Keyring) -> Option<CatalogEntry> {
     let version = record.winner()?;
     let payload = version.content.payload()?;

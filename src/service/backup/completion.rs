@@ -19,8 +19,8 @@ impl Service {
         Attestation::sign(&identity.secret.into(), credentials, digest)
     }
 
-    /// Records for all nodes of this owner that a complete backup shows `time`. That replaces even
-    /// a later time, which may have come from a wrong clock.
+    /// Stores `time`, the moment that a complete backup shows, in the owner's settings. It replaces
+    /// even a later time, because that may have come from a wrong clock.
     pub async fn record_backup(&self, time: WallTime) -> Result<(), Error> {
         self.change_owner_settings(&Consent::by_node(), |settings| {
             settings.last_backup = Some(time);
@@ -34,7 +34,7 @@ impl Service {
         let time = self.owner_settings()?.last_backup;
         Ok(time.map(|time| LastBackup {
             time: rfc3339(time),
-            // A date in the future must not silence the warning until then.
+            // `abs_diff`, so that a wrong date far in the future also counts as overdue.
             overdue: self.now().0.abs_diff(time.0) > MAX_AGE,
         }))
     }

@@ -114,9 +114,10 @@ impl Blobs {
             encryption.encrypt_change(blob, &mut write.change)?;
             encryption.add_keyed_tags(blob, &mut write.condition)?;
         }
-        let deletion = self.watch_delete(author, &write);
+        // If the write is a delete, the audit trail records it.
+        let audited_delete = self.watch_delete(author, &write);
         let result = self.write_named(author, write, generation).await;
-        deletion.finish(&result);
+        audited_delete.finish(&result);
         let mut written = result.map_err(|error| match blob {
             Some(blob) => encryption.decrypt_error(blob, error),
             None => error,

@@ -484,6 +484,7 @@ impl Blobs {
             }
             None => (Action::CreateBlob, Action::PutBlob, Resource::Node),
         };
+        // An upload link uses the rights of its creator, and never replaces a file.
         if author.has_upload_link() {
             self.authorizer
                 .check_for_creator(author, create, resource)?;

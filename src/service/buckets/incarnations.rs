@@ -8,7 +8,8 @@ use super::Buckets;
 use crate::Error;
 
 impl Buckets {
-    /// Takes the removed buckets out of the access logs and the webhooks in `settings`.
+    /// Takes the removed buckets out of the access logs and the webhooks in `settings`. A bucket
+    /// also counts as removed if a new one (another *incarnation*) has its name by now.
     pub(crate) fn forget_removed(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
         for (name, incarnation) in settings.incarnations.clone() {
             if self.is_incarnation(&name, incarnation)? {
@@ -23,7 +24,8 @@ impl Buckets {
         Ok(())
     }
 
-    /// Notes in `settings` the incarnation of each bucket that they name, if it exists.
+    /// Notes in `settings` the incarnation of each existing bucket that has an access log or may
+    /// use a webhook. [`Self::forget_removed`] later compares the buckets with these notes.
     pub(crate) fn note_incarnations(&self, settings: &mut OwnerSettings) -> Result<(), Error> {
         settings.incarnations.clear();
         let of_webhooks = settings.webhooks.values().flat_map(|it| &it.buckets);

@@ -302,7 +302,9 @@ impl Buckets {
         if let Some(object) = unencrypted_object(write)
             && self.blobs.encryption.is_required(object)?
         {
-            if object.upload.is_some() {
+            // A single request can be repeated, but a multipart upload must begin again.
+            let is_multipart = object.upload.is_some();
+            if is_multipart {
                 return Err(began_plain());
             }
             let why = "Encryption was turned on while this file was arriving. Send it again.";

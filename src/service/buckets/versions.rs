@@ -418,8 +418,9 @@ impl Service {
         Ok(reverted)
     }
 
-    /// Returns the consequence of a revert whose first page deletes files and leaves none. That
-    /// usually means a wrong time, or one whose versions have expired.
+    /// Returns a consequence to confirm if reverting to the time `at` would delete all files in
+    /// `page`, which is the first page under `prefix`. That usually means a wrong time, or one
+    /// whose versions have expired. Returns `None` if any file stays, or none is deleted.
     fn emptying_by_revert(
         &self,
         bucket: &Bucket,
@@ -430,8 +431,11 @@ impl Service {
         let mut deleted = 0_u64;
         for (latest, _) in page.versions.iter().filter(|(_, is_latest)| *is_latest) {
             match self.plan_revert(bucket, &latest.key, at)? {
+                // The revert adds a delete marker.
                 Some(EditKind::Mark) => deleted += 1,
+                // The file is deleted already.
                 None if latest.is_marker => {}
+                // The file gets an earlier version, or stays as it is.
                 Some(_) | None => return Ok(None),
             }
         }

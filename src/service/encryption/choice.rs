@@ -37,12 +37,13 @@ impl StoragePlan<'_> {
     }
 
     /// Returns whether the blocks of `extent` are stored as this plan demands, so that the new file
-    /// can share them.
+    /// can share them: all under the current key if the plan encrypts, and otherwise all plain.
+    /// Empty blocks do not count.
     pub fn accepts(&self, extent: &Extent) -> bool {
         let keyring = self.keyring.as_deref();
-        let wanted = keyring.and_then(|keyring| Some(keyring.current().ok()?.id()));
+        let wanted_key = keyring.and_then(|keyring| Some(keyring.current().ok()?.id()));
         let mut segments = extent.segments().filter(|segment| segment.plain.size > 0);
-        segments.all(|segment| segment.encryption.map(|block| block.key) == wanted)
+        segments.all(|segment| segment.encryption.map(|block| block.key) == wanted_key)
     }
 }
 
@@ -103,7 +104,9 @@ impl Encryption {
         let bucket = Bucket::read(&self.0.store, self.0.owner, &object.bucket)?;
         let config = bucket.map(|bucket| bucket.config).unwrap_or_default();
         if object.is_of_release() {
-            // The heads have the site's passwords. Its other files are served to everybody.
+            // The heads (the lists of releases and of previews) have the site's passwords, so they
+            // are always encrypted. The other files of releases are served to everybody, so they
+            // need not be. In a bucket without releases, such a key is an ordinary object.
             let heads = [Series::Releases, Series::Previews].map(Series::head);
             if heads.contains(&object.key) {
                 return Ok(true);
@@ -138,7 +141,7 @@ impl Encryption {
         }
         self.check_available()?;
         let keyring = self.keyring()?;
-        keyring.current()?;
+        keyring.current()?; // Fail now, before any bytes are received.
         Ok(StoragePlan {
             object,
             keyring: Some(keyring),

@@ -21,6 +21,7 @@ use crate::Error;
 
 impl Encryption {
     /// If `change` puts an encrypted file into the record `blob`, encrypts its digests and headers.
+    /// Such a payload arrives as `Decrypted`: its blocks are encrypted, but these fields not yet.
     pub(crate) fn encrypt_change(&self, blob: BlobId, change: &mut Change) -> Result<(), Error> {
         if let Change::Put(payload) = change
             && payload.encryption == PayloadEncryption::Decrypted
@@ -32,7 +33,8 @@ impl Encryption {
         Ok(())
     }
 
-    /// Makes the entity tags in a `condition` on `blob` match an encrypted version too.
+    /// Adds the keyed form of each entity tag to a `condition` on `blob`. The core knows only that
+    /// form of an encrypted version's tag, so the client's plain tag would not match it.
     pub(crate) fn add_keyed_tags(
         &self,
         blob: BlobId,
@@ -144,7 +146,7 @@ impl Encryption {
         event
     }
 
-    /// Returns a stored multipart upload with its headers.
+    /// Returns a stored multipart upload with its headers decrypted, if they are encrypted.
     pub(crate) fn decrypt_upload(&self, mut upload: Upload) -> Result<Upload, Error> {
         if upload.encrypted.is_some() {
             self.keyring()?.decrypt_upload(&mut upload)?;
@@ -169,7 +171,7 @@ impl Encryption {
     }
 
     /// Returns the keys with which the blocks of `extent` in the record `blob` are read, or `None`
-    /// if they are not encrypted.
+    /// if they are not encrypted. Fails for an encrypted file of another owner.
     pub(crate) fn keyring_for(
         &self,
         blob: BlobId,

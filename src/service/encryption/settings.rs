@@ -44,8 +44,11 @@ impl Encryption {
         self.reveal(OwnerSettings::blob(self.0.owner), writer)
     }
 
-    /// Returns the forms in which the owner's settings may have the `fingerprint` of a setup. The
-    /// first is the one to store. A setup has secrets, so a guest must not be able to compute it.
+    /// Returns the forms in which the owner's settings may have the `fingerprint` of a setup: its
+    /// keyed hash under each data key, and last the plain value, which an open node stores. The
+    /// first form is the one to store.
+    ///
+    /// The hash is keyed so that a guest cannot use it to test guesses at the setup's secrets.
     pub fn forms_of_fingerprint(&self, fingerprint: u64) -> Result<Vec<u64>, Error> {
         let keyed = |key: &DataKey| {
             let inputs: [&[u8]; 1] = [&fingerprint.to_be_bytes()];
@@ -81,6 +84,7 @@ impl Encryption {
         ))
     }
 
+    /// Returns a `value` of the record `blob` in plain form, and decrypts it if necessary.
     fn reveal<T: SecretField + Clone>(
         &self,
         blob: BlobId,

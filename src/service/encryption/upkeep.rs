@@ -22,7 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a round that has succeeded. A recovery or a thief may undo its work.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// Runs the job. Never returns.
+/// Brings the records up to date with this node's keys, again and again. Never returns.
 pub async fn keep_data_keys(service: Service) {
     loop {
         match Box::pin(service.update_encrypted_records()).await {
@@ -42,6 +42,7 @@ impl Service {
             return Ok(KeyStanding::default());
         }
         let keyring = self.encryption.keyring()?;
+        // The key that a request has last failed to find. The node may have got it since.
         let missed = *self.encryption.0.missed.read();
         Ok(KeyStanding {
             missing: keyring.current().is_err(),
@@ -59,6 +60,7 @@ impl Service {
         Ok(needed_update == Ok(None))
     }
 
+    /// Runs the job once. Does nothing at an open node, and fails while the node is still joining.
     async fn update_encrypted_records(&self) -> Result<(), Error> {
         if !self.encryption.is_available() {
             return Ok(());
@@ -71,6 +73,7 @@ impl Service {
         self.encrypt_plain_sites().await
     }
 
+    /// Writes the keys of replaced secrets into their record, encrypted under the current key.
     async fn store_earlier_keys(&self) -> Result<(), Error> {
         let blob = EarlierKeys::blob(self.buckets.owner);
         self.change_system_record(blob, |record| {
@@ -80,6 +83,7 @@ impl Service {
         .await
     }
 
+    /// Encrypts the endpoints of webhooks that were stored while the network was open.
     async fn encrypt_plain_webhooks(&self) -> Result<(), Error> {
         let encrypt = |settings: &mut OwnerSettings| {
             for webhook in settings.webhooks.values_mut() {
@@ -100,8 +104,10 @@ impl Service {
         Ok(())
     }
 
+    /// Encrypts the settings of sites that were stored while the network was open.
     async fn encrypt_plain_sites(&self) -> Result<(), Error> {
-        for bucket in self.buckets.list("", "", usize::MAX)? {
+        let all_buckets = self.buckets.list("", "", usize::MAX)?;
+        for bucket in all_buckets {
             let encrypt = |config: &mut BucketConfig| {
                 if let Some(site) = &mut config.site
                     && let Confidential::Plain(settings) = &site.settings

@@ -59,7 +59,7 @@ impl Assignments {
         assignment.failing_since.get_or_insert_with(Instant::now);
     }
 
-    /// Records a success or a failure, according to `result`, and returns that.
+    /// Records whether an attempt at `job` has succeeded, and returns its `result` unchanged.
     pub(crate) fn record<T>(&self, job: &str, result: Result<T, Error>) -> Result<T, Error> {
         match &result {
             Ok(_) => self.on_success(job),
@@ -91,8 +91,8 @@ impl Assignments {
 }
 
 impl Service {
-    /// Returns whether this node is the one to do `job`. This may call other nodes, so ask only
-    /// when there is work.
+    /// Returns whether this node is the one to do `job`, because none of its [`Self::rivals`] is
+    /// able to. This may call other nodes, so ask only when there is work.
     pub(crate) async fn is_in_charge(&self, job: &str) -> Result<bool, Error> {
         if let Some(is_in_charge) = self.assignments.recent_decision(job) {
             return Ok(is_in_charge);

@@ -384,7 +384,7 @@ impl Service {
         let ticket = self.blobs.admit(uploader, size).await?;
         let opened = self.open_part(upload, part).await?;
         let chunks = opened.stream(0..size).map_err(Error::Disk).boxed_local();
-        let (target, _) = self.multipart.target_of(upload, part.number);
+        let (target, _quota_demand) = self.multipart.target_of(upload, part.number);
         let must_encrypt = true;
         let plan = self.encryption.plan_object(&upload.object, must_encrypt)?;
         let shape = Shape::Part(Some(size));

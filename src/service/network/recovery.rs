@@ -47,6 +47,7 @@ impl Service {
     /// of other owners. The result is empty after the last page.
     pub fn returned(&self, mut after: Option<BlobId>) -> Result<Vec<ReturnedObject>, Error> {
         let mut objects = Vec::new();
+        // An empty result would mean the end, so read on if a whole page is left out.
         while objects.is_empty() {
             let page = self.store.returned_page(after)?;
             let Some(&last) = page.last() else {

@@ -46,7 +46,8 @@ impl Service {
         NetworkClock(self.driver.clone())
     }
 
-    /// Returns the present state. Take it before anything is read for a response.
+    /// Returns the present state, with which [`Self::is_unchanged`] compares later. Call it before
+    /// anything is read for a response.
     pub fn baseline(&self) -> Baseline {
         Baseline {
             records: self.store.revision(),
@@ -56,7 +57,8 @@ impl Service {
     }
 
     /// Returns true only if the sites and these `records` have not changed since `baseline`, and
-    /// this node has no reason to doubt its records.
+    /// this node has no reason to doubt its records. The reasons are that it has become or ceased
+    /// to be the only voter, that it has missed a change of access, or that it is still joining.
     pub fn is_unchanged(&self, baseline: Baseline, records: &[BlobId]) -> bool {
         let is_same_record = |blob: &BlobId| self.store.is_unchanged(*blob, baseline.records);
         records.iter().all(is_same_record)

@@ -44,6 +44,7 @@ impl Service {
         change: &HostsChange,
     ) -> Result<(), Error> {
         self.catch_up_on_sites().await?;
+        // Save the names that clients have used first, so that the change also applies to those.
         self.save_used_hosts().await?;
         self.change_owner_settings(consent, |settings| {
             self.edit_api_hosts(&mut settings.hosts, change)

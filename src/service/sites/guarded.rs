@@ -26,8 +26,8 @@ pub fn guards_part_of(site: &SiteSettings, prefix: &str) -> bool {
     guarded_prefixes(site).iter().any(overlaps)
 }
 
-/// Returns the beginnings of the [folded](folded_key) keys that the guards of `site` may cover, if
-/// it serves its bucket.
+/// Returns the prefixes of the keys that the guards of `site` may cover, in their
+/// [folded](folded_key) form. There are none unless the site serves the files of its bucket.
 fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
     let mut prefixes = Vec::new();
     if site.files != FileSource::Bucket {
@@ -42,6 +42,7 @@ fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
         if restricts_access(rule) && (!has_server || later_rule_serves_files) {
             prefixes.push(Glob::new(&rule.path).key_prefix().to_owned());
         }
+        // The only `origin` without a server is `files`, which stands for the site's own files.
         if origin.is_some() && !has_server {
             later_rule_serves_files = true;
         }
@@ -49,6 +50,7 @@ fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
     prefixes
 }
 
+/// Returns the error for a `path` that would be both guarded and public.
 fn public_under_guard(bucket: &str, path: &str) -> Error {
     Error::BucketState(format!(
         "A rule of the site cannot guard public files, because everybody can read them at the \
@@ -102,7 +104,7 @@ impl Encryption {
 
     /// Returns the public prefixes of the bucket `name` that a guard of its site may cover.
     fn guarded_and_public(&self, name: &str, config: &BucketConfig) -> Vec<String> {
-        // A site whose key is lost is not served.
+        // Nothing is guarded without a site. Nor if its key is lost, because it is then not served.
         let Some(Ok(site)) = config.site.as_ref().map(|it| self.open_site(name, it)) else {
             return Vec::new();
         };
@@ -121,21 +123,22 @@ impl Service {
         site: &SiteSettings,
     ) -> Result<(), Error> {
         let old_site = self.site_settings(name).ok().flatten();
-        let known = guarded_prefixes(&old_site.unwrap_or_default());
-        let mut new = guarded_prefixes(site);
-        new.retain(|prefix| !known.contains(prefix));
-        if new.is_empty() {
+        let old_prefixes = guarded_prefixes(&old_site.unwrap_or_default());
+        let mut new_prefixes = guarded_prefixes(site);
+        new_prefixes.retain(|prefix| !old_prefixes.contains(prefix));
+        if new_prefixes.is_empty() {
             return Ok(());
         }
         let check = |object: ListedObject| {
             let key = folded_key(&object.key);
-            if new.iter().any(|prefix| key.starts_with(prefix))
+            if new_prefixes.iter().any(|prefix| key.starts_with(prefix))
                 && self.has_public_acl(name, &object.key)?
             {
                 return Err(public_under_guard(name, &object.key));
             }
-            Ok(true)
+            Ok(true) // Continue the scan.
         };
+        // The prefixes are folded, and the stored keys are not. So scan the whole bucket.
         self.buckets.scan(name, "", check).await
     }
 }

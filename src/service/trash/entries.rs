@@ -52,7 +52,8 @@ impl<'a> MergedEntries<'a> {
         }
     }
 
-    /// Returns the next entry, or `None` after the last.
+    /// Returns the next entry, or `None` after the last. The versions of a file come newest first,
+    /// and each is corrected with what the one before it shows.
     pub(super) async fn next(&mut self) -> Result<Option<TrashEntry>, Error> {
         loop {
             while self.fetched.is_empty() && self.has_more {
@@ -68,14 +69,15 @@ impl<'a> MergedEntries<'a> {
                 entry.learn_from_later(later);
             }
             self.previous = Some(entry.clone());
-            if self.skipped != Some(name) {
+            let was_on_earlier_page = self.skipped == Some(name);
+            if !was_on_earlier_page {
                 self.examined += 1;
                 return Ok(Some(entry));
             }
         }
     }
 
-    /// Asks each node for its next page.
+    /// Asks each node for its next page, and merges the answers into `fetched`.
     async fn fetch(&mut self) -> Result<(), Error> {
         let request = TrashRequest::List {
             path: self.path.clone(),
@@ -83,7 +85,9 @@ impl<'a> MergedEntries<'a> {
         };
         let answers = self.service.ask_nodes(Audience::Own, request).await?;
         self.missing.extend(answers.missing);
-        // The minimum is `None` as soon as one node with entries has pushed nothing out.
+        // A node that lacks room pushes its oldest entries out early. An entry is gone only if all
+        // nodes have done so, hence the minimum. It is `None` if any has pushed nothing out.
+        // A node without entries may be new, and does not count.
         let witnesses = answers
             .received
             .iter()
@@ -104,10 +108,12 @@ impl<'a> MergedEntries<'a> {
 }
 
 /// Merges one page of each node, up to where the shortest of them ends. Returns the entries, and
-/// the name with which the next pages begin.
+/// the name with which the next pages begin. An entry counts as having been public only if most of
+/// the pages have it.
 fn merge(pages: Vec<TrashAnswer>) -> (VecDeque<TrashEntry>, Option<EntryName>) {
     let nodes = pages.len();
     let next = pages.iter().filter_map(|page| page.next.clone()).min();
+    // Each entry, with the number of nodes that have it.
     let mut by_name: BTreeMap<EntryName, (TrashEntry, usize)> = BTreeMap::new();
     for entry in pages.into_iter().flat_map(|page| page.entries) {
         let name = entry.name();

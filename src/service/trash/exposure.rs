@@ -21,8 +21,9 @@ use crate::{Error, Service};
 const MAX_CANDIDATES: usize = 1000;
 
 impl Service {
-    /// Returns whether `entry` is known to be meant for everybody in its own place, which now has
-    /// the content `current`.
+    /// Returns whether `entry` may be restored to its own place as a public file: it was public and
+    /// has not expired, `current` is not private, and it has no private copy. `current` is the file
+    /// that is in that place now, if any.
     pub(super) fn is_still_public(
         &self,
         entry: &TrashEntry,
@@ -53,7 +54,10 @@ impl Service {
         let store = &self.store;
         let owner = self.buckets.owner;
         let written = entry.version.written();
-        let sharers = store.referrers(block.hash, KeyHash(0), MAX_CANDIDATES)?;
+        // A plain live copy shares the block. Encrypted copies and private ones in the trash are
+        // looked up by their size instead.
+        let from_start = KeyHash(0);
+        let sharers = store.referrers(block.hash, from_start, MAX_CANDIDATES)?;
         let encrypted =
             store.encrypted_files_of_size(owner, payload.size, written, MAX_CANDIDATES)?;
         let removed =
@@ -63,6 +67,7 @@ impl Service {
             return Ok(true);
         }
 
+        // These entries are known to be private. For the live files, that is still to be checked.
         for other in &removed {
             if self.is_later_copy(other.blob, &other.version, entry)? {
                 return Ok(true);
@@ -79,7 +84,7 @@ impl Service {
     }
 
     /// Returns whether this `version` of `blob` is a later file of this owner that may have the
-    /// content of `entry`.
+    /// content of `entry`. Only the sizes and the first blocks are compared.
     fn is_later_copy(
         &self,
         blob: BlobId,
@@ -119,7 +124,8 @@ impl Service {
         };
         let config = self.bucket_config_of(payload)?;
         let settings = self.owner_settings()?;
-        // A site shows its releases to everybody, although their bucket is private.
+        // Access logs and the files of releases are not clients' files. The latter must not count
+        // as private: their site shows them to everybody, although their bucket is private.
         let is_of_client = payload
             .object()
             .is_none_or(|object| is_clients_file(&settings, &config, &object.bucket, &object.key));
@@ -136,8 +142,8 @@ impl Service {
     }
 }
 
-/// Returns whether strangers can read `payload` as the current version in its place, whose bucket
-/// has the settings `config`.
+/// Returns whether strangers might be able to read `payload` as the current version in its place.
+/// `config` has the settings of its bucket. An uncertain answer counts as public.
 pub(super) fn is_public(payload: &Payload, config: &BucketConfig) -> bool {
     match payload.object() {
         Some(object) => config.publishes(object) != Truth::No,

@@ -54,8 +54,8 @@ pub(crate) fn new_hold_id() -> Result<Uuid, Error> {
 }
 
 impl Service {
-    /// Makes the same call at this node and at the live nodes of the `audience`. Fails only if this
-    /// node does.
+    /// Sends `request` to this node and to the live nodes of the `audience`. Another node that is
+    /// down or does not answer is listed as `missing`. Only an error at this node fails the call.
     pub(super) fn ask_nodes(
         &self,
         audience: Audience,
@@ -127,8 +127,9 @@ impl Service {
         Ok(ReadableBlocks(pieces.into_keys().collect()))
     }
 
-    /// Puts the hold `id` on all live nodes, and then renews it while `work` runs. The hold stays
-    /// for a few more minutes, unless it is released.
+    /// Runs `work` under the hold `id`, which keeps all live nodes from erasing what `hold` covers
+    /// in their trash. The hold is renewed while `work` runs. Afterwards it stays for a few more
+    /// minutes, unless the caller releases it.
     pub(crate) async fn with_hold<T>(
         &self,
         id: Uuid,

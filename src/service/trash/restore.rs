@@ -52,7 +52,8 @@ impl Service {
         request: &TrashRestoreRequest,
     ) -> Result<TrashRestoreResponse, Error> {
         self.authorize(author, Action::Admin, Resource::Node)?;
-        // The newest version changes with each replacement, so a second run would undo the first.
+        // Without `since` or `id`, the newest version in the trash is chosen. A replacement puts
+        // the old file there, so a second run would choose that, and undo the first.
         if request.replace && request.since.is_none() && request.id.is_none() {
             return Err(invalid(
                 "To replace files, choose their versions with `since` or `id`.",
@@ -108,6 +109,7 @@ impl TrashRestore<'_> {
             files.extend(written);
         }
         let missing = entries.missing.into_iter().collect();
+        // Entries that have left the trash early matter only if they may be from `since` or later.
         let pushed_out = entries
             .pushed_out
             .filter(|time| self.target_time().is_some_and(|since| *time >= since));
@@ -164,8 +166,11 @@ impl TrashRestore<'_> {
         Ok((chosen, None))
     }
 
-    /// Returns whether an older version would be better than the `best` one so far. With `since`,
-    /// the right version is the one that was current then, or else the first one after that.
+    /// Returns whether to look for an older version than `best`, the choice so far.
+    ///
+    /// Without a target time, the newest version is right. With one, it is the version that was
+    /// current then, or else the first one after that. So the search continues while `best` was
+    /// uploaded at or after the target time.
     fn prefers_older_than(&self, best: Option<&TrashEntry>) -> bool {
         let Some(best) = best else {
             return true;
@@ -174,10 +179,12 @@ impl TrashRestore<'_> {
         self.target_time().is_some_and(|since| uploaded >= since)
     }
 
-    /// Returns whether an entry meets the conditions of the request.
+    /// Returns whether an entry has the request's `id`, was removed in its period, and has
+    /// something to restore. With `lost`, the file's current content must also be lost, and the
+    /// entry must be complete.
     async fn is_wanted(&self, entry: &TrashEntry) -> Result<bool, Error> {
         let has_id = self.id.is_none_or(|id| id == TrashId::of(&entry.version));
-        if !has_id || !self.cursor.is_in_period(entry) || self.is_needless(entry)? {
+        if !has_id || !self.cursor.is_in_period(entry) || self.has_nothing_to_restore(entry)? {
             return Ok(false);
         }
         if !self.request.lost {
@@ -190,11 +197,13 @@ impl TrashRestore<'_> {
         Ok(readable.has_all_of(entry))
     }
 
-    /// Returns whether to skip an entry because it has nothing to restore. There are two cases:
+    /// Returns whether to skip an entry because it has nothing to restore.
     ///
-    /// - It is the empty marker of a folder that is restored to the root of a bucket.
-    /// - It is an earlier version of a file that has not changed since the target time.
-    fn is_needless(&self, entry: &TrashEntry) -> Result<bool, Error> {
+    /// - In a restore to another place, that is the empty marker of a folder that goes to the root
+    ///   of a bucket, where its key would be empty.
+    /// - In a restore in place, it is an earlier (archived) version of a file that has not changed
+    ///   since the target time.
+    fn has_nothing_to_restore(&self, entry: &TrashEntry) -> Result<bool, Error> {
         if let Some((_, folder)) = &self.destination {
             let is_root = folder.is_empty() && self.path.relative(&entry.name().key).is_empty();
             return Ok(is_root && payload_of(entry)?.size == 0);
@@ -205,7 +214,7 @@ impl TrashRestore<'_> {
         if !entry.version.content.is_archived() {
             return Ok(false);
         }
-        let blob = self.service.guid_for(entry, payload_of(entry)?);
+        let blob = self.service.guid_to_restore_to(entry, payload_of(entry)?);
         let record = self.service.store.blob(blob)?.unwrap_or_default();
         Ok(record
             .winner()
@@ -215,10 +224,12 @@ impl TrashRestore<'_> {
     /// Returns whether every member confirms that the current content of the entry's file is gone.
     pub(super) async fn is_lost(&self, entry: &TrashEntry) -> Result<bool, Error> {
         let service = self.service;
-        let Some(found) = service.find_live(service.guid_for(entry, payload_of(entry)?))? else {
+        let Some(found) =
+            service.find_live(service.guid_to_restore_to(entry, payload_of(entry)?))?
+        else {
             return Ok(false);
         };
-        found.release();
+        found.release(); // The check calls other nodes, so end the read transaction first.
         let checking = service
             .health
             .checker
@@ -231,7 +242,8 @@ fn is_small(entry: &TrashEntry) -> bool {
     payload_of(entry).is_ok_and(|payload| payload.size <= SMALL_SIZE)
 }
 
-/// Parses the `to` of a request for the files in `source`.
+/// Parses the `to` of a request for the files in `source`. Returns a bucket and a folder, which is
+/// empty or ends in a slash. Returns `None` if the files go back to their own place.
 fn destination_of(
     request: &TrashRestoreRequest,
     source: &TrashPath,

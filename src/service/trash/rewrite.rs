@@ -32,7 +32,8 @@ const REMOVAL_CHECKS: usize = 50;
 const REMOVAL_PAUSE: Duration = Duration::from_millis(100);
 
 impl TrashRestore<'_> {
-    /// Restores one entry, and reports what has happened. Fails only if there is no room.
+    /// Restores one entry, and reports what has happened. `is_complete` says whether all its blocks
+    /// can be read. A lack of room fails the call; other errors of the write go into the report.
     pub(super) async fn rewrite(
         &self,
         entry: &TrashEntry,
@@ -63,6 +64,7 @@ impl TrashRestore<'_> {
             .await
         {
             Ok(outcome) => file.outcome = outcome,
+            // Somebody has written the file between the check and the write.
             Err(Error::Precondition(_)) if !self.request.replace => {
                 file.outcome = RestoreOutcome::Exists
             }
@@ -75,7 +77,8 @@ impl TrashRestore<'_> {
         Ok(file)
     }
 
-    /// Checks that `payload` may be written to its place, and writes it. Adds warnings to `file`.
+    /// Checks that `payload` may be written to its place, and writes it, except in a dry run. Adds
+    /// warnings to `file`.
     async fn try_rewrite(
         &self,
         entry: &TrashEntry,
@@ -84,7 +87,7 @@ impl TrashRestore<'_> {
         file: &mut RestoredFile,
     ) -> Result<RestoreOutcome, Error> {
         let service = self.service;
-        let blob = service.guid_for(entry, &payload);
+        let blob = service.guid_to_restore_to(entry, &payload);
         let source = service.resource_of(entry.blob, payload_of(entry)?);
         service.authorize_private(self.author, Action::GetObject, source)?;
         service.authorize_private(
@@ -100,9 +103,10 @@ impl TrashRestore<'_> {
 
         let record = self.record_after_removal(blob, entry).await?;
         let current = record.winner().and_then(|winner| winner.content.payload());
+        // `Clock` lets the write succeed only if the record is still the one that was read here.
         let precondition = match current {
             None => Precondition::Absent,
-            // The file may have been uploaded again since it was found to be lost.
+            // Ask again, because the file may have been uploaded anew since it was found lost.
             Some(_) if self.request.lost && self.is_lost(entry).await? => {
                 Precondition::Clock(record.join())
             }
@@ -152,6 +156,7 @@ impl TrashRestore<'_> {
         let place = current
             .object()
             .map(|object| (object.bucket.as_str(), object.key.as_str()));
+        // The replaced content must survive, in the bucket's history or in the trash.
         if config.versioning.is_none() && self.service.path_in_trash(blob, place)?.is_none() {
             let why = "The trash is off here, so the current content would be gone for good. Turn \
                        the trash on, delete the file first, or restore to another place.";
@@ -162,7 +167,8 @@ impl TrashRestore<'_> {
 
     /// Prepares `payload` to be written as a new version: removes an expiry or a retention that has
     /// passed, and what its bucket does not allow. Adds `warnings` for the client, and returns the
-    /// settings of that bucket.
+    /// settings of that bucket, or the defaults outside buckets. Fails if the key cannot be
+    /// written: it is empty or not valid, or belongs to the releases of a site.
     fn adapt(
         &self,
         payload: &mut Payload,
@@ -204,6 +210,7 @@ impl TrashRestore<'_> {
         if object.acl == Some(Acl::PublicRead) {
             let encryption = &self.service.encryption;
             match encryption.check_unguarded(&object.bucket, &config, &object.key) {
+                // This error means that a guard of the site covers the key.
                 Err(Error::BucketState(_)) => {
                     object.acl = None;
                     warnings.push("The file loses its public ACL, because it is guarded.".into());
@@ -211,6 +218,8 @@ impl TrashRestore<'_> {
                 verdict => verdict?,
             }
         }
+
+        // Warn if a lifecycle rule will delete the file, which is the current version from now on.
         let standing = Standing::Current(now);
         let lifecycle = &config.lifecycle;
         if let Some((expiry, rule)) = lifecycle.expiry(&object.key, size, &object.tags, standing) {
@@ -227,8 +236,8 @@ impl TrashRestore<'_> {
         Ok(config)
     }
 
-    /// Reads the record `blob`. Waits a moment if it still has the version of `entry`, because
-    /// gossip has yet to bring the removal.
+    /// Reads the record `blob`. If it still has the version of `entry`, gossip has yet to bring the
+    /// removal. Then this waits a moment, and fails if the removal does not arrive.
     async fn record_after_removal(
         &self,
         blob: BlobId,
@@ -255,8 +264,9 @@ impl TrashRestore<'_> {
         precondition: Precondition,
     ) -> Result<(), Error> {
         let service = self.service;
-        // The checks hold only for this bucket, and not for a later one of the same name.
-        let mut required = None;
+        // An object needs its bucket, which is created if it is missing. The write then requires
+        // this very bucket, because the checks do not hold for a later one of the same name.
+        let mut required_bucket = None;
         if let Some(object) = payload.object() {
             service
                 .buckets
@@ -268,7 +278,8 @@ impl TrashRestore<'_> {
                 .ok_or(Error::UnknownBucket)?;
             service.authorize_new_version(self.author, &bucket, object)?;
             let incarnation = service.buckets.incarnation(&bucket).await?;
-            required = Some(RequiredBucket::Incarnation(incarnation, None));
+            let multipart_record = None;
+            required_bucket = Some(RequiredBucket::Incarnation(incarnation, multipart_record));
         }
 
         let options = WriteOptions {
@@ -288,8 +299,8 @@ impl TrashRestore<'_> {
             kind: payload.kind,
             author: self.author.clone(),
         };
-        if let Some(required) = required {
-            service.buckets.put(arrived, options, required).await?;
+        if let Some(bucket) = required_bucket {
+            service.buckets.put(arrived, options, bucket).await?;
         } else {
             service
                 .blobs
@@ -300,8 +311,8 @@ impl TrashRestore<'_> {
         Ok(())
     }
 
-    /// Uploads the stored blocks of `entry` for the write of `payload`, or encrypts its bytes into
-    /// new blocks.
+    /// Uploads the blocks of `entry` as they are stored, for the write of `payload`. But if the
+    /// file is plain and its place demands encryption, encrypts its bytes into new blocks instead.
     async fn upload_blocks(
         &self,
         entry: &TrashEntry,
@@ -318,9 +329,12 @@ impl TrashRestore<'_> {
         let source = self
             .service
             .file_of(entry.blob, payload.extent(), entry.version.writer)?;
+        let asks_for_encryption = false; // Only the settings of the place decide.
         let plan = match payload.object() {
-            Some(object) => encryption.plan_object(object, false)?,
-            None => encryption.plan_blob(target.blob, payload.is_public_blob(), false)?,
+            Some(object) => encryption.plan_object(object, asks_for_encryption)?,
+            None => {
+                encryption.plan_blob(target.blob, payload.is_public_blob(), asks_for_encryption)?
+            }
         };
         let needs_encrypting = plan.is_encrypted() && !payload.is_encrypted();
         if !needs_encrypting {
@@ -355,8 +369,9 @@ fn drop_what_is_not_allowed(
     }
 }
 
-/// Returns whether two decrypted payloads have the same bytes and metadata, apart from what belongs
-/// to one particular upload, its blocks, its expiry and its locks.
+/// Returns whether two decrypted payloads have the same bytes and metadata. This ignores what a
+/// restore may change: the ids of the version and of its multipart upload, the blocks and their
+/// encryption, the expiry, and the locks.
 pub(super) fn is_same_file(one: &Payload, other: &Payload) -> bool {
     let essence = |payload: &Payload| {
         let mut payload = payload.as_new_version();

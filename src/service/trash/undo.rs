@@ -24,11 +24,13 @@ impl Service {
         if blob.is_hidden() || is_foreign {
             return Ok(None);
         }
+        // A blob without an owner follows the settings of the network's founder.
         let owner = blob.owner().unwrap_or(OwnerId::FOUNDER);
         let record = self.store.blob(OwnerSettings::blob(owner))?;
         let settings = OwnerSettings::of(&record.unwrap_or_default());
         let period = settings.trash.unwrap_or_default();
         let Some((bucket, key)) = place else {
+            // The GUID of an object is no path in the trash, and its bucket and key are unknown.
             let has_trash = period != TrashPeriod::OFF && !blob.is_of_key();
             return Ok(has_trash.then_some(TrashPath::Blob(blob)));
         };
@@ -36,6 +38,7 @@ impl Service {
         let found = self.buckets.bucket(bucket)?;
         let config = found.map(|bucket| bucket.config).unwrap_or_default();
         let is_off = config.trash.unwrap_or(period) == TrashPeriod::OFF;
+        // Access logs and releases have no trash. A bucket with versioning keeps the file itself.
         if is_off
             || !is_clients_file(&settings, &config, bucket, key)
             || config.versioning.is_some()
@@ -48,9 +51,10 @@ impl Service {
         }))
     }
 
-    /// Returns the time of removal that the trash has for the file `blob`, which `tombstone` has
-    /// deleted. If this node does not have that tombstone, returns a time from just before it;
-    /// `began` is when the delete arrived.
+    /// Returns the time under which the trash lists the removal of the file `blob` by `tombstone`.
+    ///
+    /// If this node does not have that tombstone, it estimates a time that is not too late: the
+    /// earlier of the tombstone's stamp and `began`, which is when the delete arrived.
     pub fn time_of_removal(
         &self,
         blob: BlobId,

@@ -92,8 +92,8 @@ impl Backlog {
         if let Some(batch) = unfinished {
             self.cursor = batch.position;
         } else if let Some(last) = batches.last() {
-            let (founded, slot) = last.position;
-            self.cursor = (founded, slot.saturating_add(1));
+            let (log_founded, slot) = last.position;
+            self.cursor = (log_founded, slot.saturating_add(1));
         }
     }
 
@@ -107,7 +107,7 @@ impl Backlog {
     }
 
     /// Returns the events of `batches` to send now, with one list for each key. The key that has
-    /// waited longest comes first.
+    /// waited longest comes first. Returns none while [`MAX_HELD`] keys are held.
     pub(super) fn sendable_by_key<'b>(&self, batches: &'b [EventBatch]) -> Vec<Vec<Event<'b>>> {
         if self.is_full() {
             return Vec::new();
@@ -129,7 +129,8 @@ impl Backlog {
         self.held.len() >= MAX_HELD
     }
 
-    /// Returns the events to try again now, those that are most overdue first.
+    /// Returns the events to try again now, those that are most overdue first. Returns none during
+    /// the pause that [`Self::pause_retries`] begins.
     pub(super) fn due(&self) -> Vec<&Held> {
         let now = Instant::now();
         if now < self.retries_from {
@@ -165,8 +166,10 @@ impl Backlog {
         self.release(&key_of(event));
     }
 
-    /// Records that an event has failed, and holds its key. Returns whether the failure is still
-    /// new: false once the same error has recurred until its pause is [`LONGEST_PAUSE`].
+    /// Records that an event has failed, and holds its key. The pause before the next attempt
+    /// doubles each time that the same error recurs.
+    ///
+    /// Returns whether the failure is still new, which it is until the pause is [`LONGEST_PAUSE`].
     pub(super) fn on_failed(&mut self, event: Event<'_>, error: String) -> bool {
         let (batch, index) = event;
         let key = key_of(event);
@@ -174,7 +177,8 @@ impl Backlog {
             Some(held) if held.error == error => LONGEST_PAUSE.min(2 * held.pause),
             Some(_) | None => FIRST_PAUSE,
         };
-        // While no key was held, the batches were read from the start, and the cursor was unused.
+        // While no key was held, the batches were read from the start, and `self.cursor` was
+        // ignored. From now on it counts, so it must begin at the start too.
         if self.held.is_empty() {
             self.cursor = QUEUE_START;
         }

@@ -153,7 +153,8 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         if seen.is_empty() && self.backlog.borrow().due().is_empty() {
             return Ok(INTERVAL);
         }
-        // A node that is still joining stands by. That is no error, which would count as a failure.
+        // A node that is still joining stands by. It returns no error, because `drain` would count
+        // that as a failure of the job.
         let is_joining = service.settings.joining.check(Duty::Jobs).is_err();
         if is_joining || !service.is_in_charge(&self.job).await? {
             return Ok(STANDBY_INTERVAL);
@@ -183,9 +184,11 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         self.delete_accepted(batches).await?;
         self.backlog.borrow_mut().advance(batches);
 
-        // This comes last, because a success moves the cursor back.
+        // Retries come after `advance`. A successful one moves the cursor back to the skipped
+        // events of its key, and `advance` would undo that.
         let retries = self.retry(endpoint).await?;
-        if retries.accepted.get() == 0 && retries.should_stop() {
+        let receiver_seems_down = retries.accepted.get() == 0 && retries.should_stop();
+        if receiver_seems_down {
             self.backlog.borrow_mut().pause_retries();
         }
 
@@ -216,7 +219,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         tally
     }
 
-    /// Sends the failed events again whose pause has ended.
+    /// Tries again to send the failed events whose pause has ended, at most a page of them.
     async fn retry(&self, endpoint: &Endpoint) -> Result<Tally, Error> {
         let tally = Tally::new();
         let due: Vec<Held> = {
@@ -232,6 +235,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
                 if let Some(batch) = record.as_ref().and_then(EventBatch::of) {
                     self.send_one(endpoint, (batch, held.index), &tally).await;
                 } else {
+                    // The batch was deleted meanwhile, so nothing is left to send.
                     self.backlog.borrow_mut().on_gone(held);
                 }
                 Ok::<_, Error>(())
@@ -245,13 +249,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         let (batch, index) = event;
         let owner = self.service.buckets.owner;
         let decrypted = self.service.encryption.decrypt_event(&batch.events[index]);
-        let message = WebhookMessage::new(
-            endpoint,
-            owner,
-            &decrypted,
-            (batch, index),
-            self.service.now(),
-        );
+        let message = WebhookMessage::new(endpoint, owner, &decrypted, event, self.service.now());
         match (self.post)(message).await {
             Ok(()) => {
                 self.backlog.borrow_mut().on_accepted(event);
@@ -261,6 +259,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
             }
             Err(error) => {
                 let is_new = self.backlog.borrow_mut().on_failed(event, error);
+                // Only a new failure counts against this node's ability to do the job.
                 if is_new {
                     self.service.assignments.on_failure(&self.job);
                 }
@@ -302,7 +301,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
             .iter()
             .filter(|batch| self.backlog.borrow().is_fully_accepted(batch));
         try_join_all(finished.map(|batch| self.delete_batch(batch))).await?;
-        // Another node may have deleted batches too.
+        // Forget all batches that have left the queue, also those that another node has deleted.
         if let Some(oldest) = self.batches_from(QUEUE_START, 1)?.first() {
             self.backlog.borrow_mut().forget_before(oldest.position);
         }

@@ -132,7 +132,8 @@ fn event_json(owner: OwnerId, event: &BucketEvent, id: &str, sequencer: &str) ->
     json!({ "EventName": full_name, "Key": format!("{bucket}/{key}"), "Records": [record] })
 }
 
-/// Returns the id of the writer's key, or what stands for it in `dialect` if there is none.
+/// Returns the id of the writer's key. For a client without a key, and for a write without a known
+/// client, returns the placeholder that MinIO or Amazon S3 uses.
 fn principal_of(dialect: Dialect, writer: Option<&Writer>) -> &str {
     if let Some(key) = writer.and_then(|writer| writer.key.as_deref()) {
         return key;
@@ -157,7 +158,8 @@ fn request_parameters(dialect: Dialect, writer: Option<&Writer>) -> Value {
             "region": "",
             "sourceIPAddress": address_of(writer),
         }),
-        // Amazon's parser for TypeScript refuses an event with an IPv6 address here.
+        // Amazon's parser for TypeScript refuses an event with an IPv6 address here. So only an
+        // IPv4 address is given, and any other writer gets the placeholder.
         Dialect::Amazon if writer.is_some_and(|writer| writer.address.is_ipv4()) => {
             json!({ "sourceIPAddress": address_of(writer) })
         }

@@ -59,7 +59,8 @@ struct TokenResponse {
 }
 
 impl Service {
-    /// Returns the names of the providers at which people can sign in.
+    /// Returns the names of the providers at which people can sign in: those that have a client id
+    /// for the console.
     pub fn sign_in_providers(&self) -> Result<Vec<String>, Error> {
         let identities = self.identities()?;
         let mut names = Vec::new();
@@ -72,7 +73,8 @@ impl Service {
         Ok(names)
     }
 
-    /// Begins a sign-in at the provider `name`, which is to send the browser to `redirect_uri`.
+    /// Begins a sign-in at the provider `name`. Returns the URL of its sign-in page, and the cookie
+    /// that describes the sign-in. The provider will send the browser back to `redirect_uri`.
     pub async fn begin_sign_in(
         &self,
         name: &str,
@@ -105,9 +107,10 @@ impl Service {
             ("code_challenge_method", "S256"),
         ]);
         let separator = if endpoint.contains('?') { '&' } else { '?' };
+        let (cookie, _sealing_key) = self.seal(PURPOSE, &pending).await?;
         Ok(SignInStart {
             url: format!("{endpoint}{separator}{query}"),
-            cookie: self.seal(PURPOSE, &pending).await?.0,
+            cookie,
         })
     }
 
@@ -127,7 +130,7 @@ impl Service {
             Error::Forbidden("sign-in", why.to_owned())
         };
         let opened = self.unseal(PURPOSE, cookie).await?;
-        let (pending, _): (Pending, _) = opened.map_err(|_| expired_or_foreign())?;
+        let (pending, _sealing_key): (Pending, _) = opened.map_err(|_| expired_or_foreign())?;
         let name = &pending.provider;
         let (provider, client_id) = self.provider_and_client_id(name)?;
         if pending.state != state || self.now() >= pending.until {
@@ -173,14 +176,16 @@ impl Service {
             claims.extend(claims_of(&info));
         }
 
-        let subject = admit(&*self.identities()?, name, claims, None)?;
+        let only_role = None; // A person gets all roles that admit them.
+        let subject = admit(&*self.identities()?, name, claims, only_role)?;
         let person = subject.name.clone();
         let request = TemporaryRequest {
             seconds: Some(MAX_SECONDS),
             policy: None,
         };
-        let key = self.issue_temporary(Source::Person(subject), None, request, NEVER);
-        Ok((key.await?, person))
+        let parent_secret = None;
+        let issuing = self.issue_temporary(Source::Person(subject), parent_secret, request, NEVER);
+        Ok((issuing.await?, person))
     }
 
     /// Returns the settings of the provider `name`, and the client id that the console has there.
@@ -197,8 +202,10 @@ impl Service {
     }
 }
 
-/// Exchanges the code of a sign-in for its tokens. Sends the client's secret by Basic
-/// authentication if the provider supports that, and otherwise in the form.
+/// Exchanges the code of a sign-in for its tokens, by a POST to the provider's token endpoint.
+///
+/// The client's secret goes by Basic authentication if the provider lists that method, or lists
+/// none. Otherwise it goes in the form, and also if Basic fails and the provider lists both.
 async fn redeem(
     provider: &Provider,
     client_id: &str,
@@ -240,7 +247,8 @@ async fn redeem(
     fetch_json(provider, request).await
 }
 
-/// Returns the scopes that a sign-in asks for, separated by spaces.
+/// Returns the scopes that a sign-in asks for, separated by spaces. `openid` is always the first.
+/// The others are the configured ones, or else the [`USUAL_SCOPES`] that the provider supports.
 fn scopes_of(provider: &Provider, published: &Published) -> String {
     let mut scopes = provider.scopes.clone().unwrap_or_else(|| {
         let mut supported = published.scopes_supported.clone();
