@@ -84,7 +84,8 @@ pub fn editable_settings(config: &BucketConfig) -> Result<Map<String, Value>, Er
 }
 
 impl BucketEdit {
-    /// Returns the actions by which S3 would make this edit. Fails if it names an unknown setting.
+    /// Returns the S3 action that corresponds to each setting of this edit, such as
+    /// `PutBucketPolicy`. Fails if the edit names a setting that cannot be edited.
     pub fn actions(&self) -> Result<Vec<Action>, Error> {
         let mut actions = Vec::new();
         for (name, change) in &self.0 {
@@ -123,7 +124,7 @@ impl BucketEdit {
         owner: &OwnerSettings,
         config: &mut BucketConfig,
     ) -> Result<(), Error> {
-        // This refuses the fields of `config` that are not editable settings.
+        // Called only for its error, if the edit names a field that is not an editable setting.
         self.actions()?;
         let mut after = config.clone();
         for (name, change) in &self.0 {
@@ -151,6 +152,7 @@ impl BucketEdit {
             check_rules(owner, &after.events)?;
         }
         if after.lifecycle != config.lifecycle {
+            // Give each rule an id. The empty lifecycle means that no old rule is carried over.
             let Lifecycle(rules) = &after.lifecycle;
             after.lifecycle = build_lifecycle(rules.to_vec(), &Lifecycle::default());
         }
@@ -166,7 +168,7 @@ fn fields_of(config: &BucketConfig) -> Result<Map<String, Value>, Error> {
         .map_err(Error::internal)
 }
 
-/// Returns a copy of `config` in which the setting `name` has `value`.
+/// Returns a copy of `config` in which the setting `name` has `value`, or its default for `null`.
 fn with_value(config: &BucketConfig, name: &str, value: &Value) -> Result<BucketConfig, Error> {
     let mut fields = fields_of(config)?;
     if value.is_null() {
@@ -178,7 +180,8 @@ fn with_value(config: &BucketConfig, name: &str, value: &Value) -> Result<Bucket
         .map_err(|why| invalid(format!("The setting {name} is not valid: {why}.")))
 }
 
-/// Checks the new public prefixes, policy and CORS rules.
+/// Checks the public prefixes, the policy and the CORS rules, as far as they change. Also checks
+/// that a listable bucket has public files.
 fn check_access(bucket: &str, before: &BucketConfig, after: &BucketConfig) -> Result<(), Error> {
     let mut new_prefixes = after.public.difference(&before.public);
     if new_prefixes.any(|prefix| !is_folder(prefix)) {

@@ -55,8 +55,8 @@ fn describe(service: &Service, identities: &Identities) -> Result<Setup, Error> 
     Ok(setup)
 }
 
-/// Returns the policies of `setup` as entries with one field, `document`, because a difference
-/// compares the fields of entries.
+/// Wraps the text of each policy of `setup` in an object with one field, `document`. The plan's
+/// list of differences can only compare objects, field by field.
 fn policy_entries(setup: &Setup) -> BTreeMap<String, serde_json::Value> {
     let mut entries = BTreeMap::new();
     for (name, text) in &setup.policies {
@@ -128,7 +128,7 @@ impl Plan<'_> {
     }
 
     /// Fills in the settings that the entry `provider` leaves out, from the `old` ones. Keeps
-    /// nothing if the issuer has changed, and at most the secret when pruning.
+    /// nothing if the issuer has changed. When pruning, keeps at most the secret.
     fn keep_settings(&self, provider: &mut Provider, old: Provider) {
         if old.issuer != provider.issuer {
             return;
@@ -140,7 +140,8 @@ impl Plan<'_> {
             provider.client_id = provider.client_id.take().or_else(|| old.client_id.clone());
             provider.scopes = provider.scopes.take().or(old.scopes);
         }
-        // The secret stays even when pruning, unless it could go to somebody else.
+        // The secret stays even when pruning. But it is dropped if the client id or the trusted CA
+        // changes, because it could then go to somebody else.
         if old.client_id == provider.client_id && old.ca == provider.ca {
             provider.secret = provider.secret.take().or(old.secret);
         }

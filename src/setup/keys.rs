@@ -94,10 +94,10 @@ impl Plan<'_> {
 
     /// Adds the consequences of revoking or replacing `key`: its rights end, and so do its links.
     async fn plan_end_of(&mut self, key: &IssuedKey) -> Result<(), Error> {
-        let links = self.service.side_effects_of_revoking(key.id).await?;
-        self.consequences.extend(links);
-        self.consequences
-            .extend(key_fact(&key.public_id(), &key.scope).ends());
+        let end_of_links = self.service.side_effects_of_revoking(key.id).await?;
+        let end_of_rights = key_fact(&key.public_id(), &key.scope).ends();
+        self.consequences.extend(end_of_links);
+        self.consequences.extend(end_of_rights);
         Ok(())
     }
 

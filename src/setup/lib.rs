@@ -325,6 +325,7 @@ impl<'a> Plan<'a> {
         for id in &self.revoked_keys {
             service.revoke_key(consent, id.clone()).await?;
         }
+        // Policies are pruned only now, after the keys that name them are revoked.
         if self.changes_identities && self.prunes {
             let prune = |all: &mut _| {
                 self.prune_policies(all);
