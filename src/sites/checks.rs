@@ -87,9 +87,13 @@ struct Subject {
 }
 
 impl Checkup<'_> {
-    /// Checks the names and the origins of one site. With `preview`, the names are those of that
-    /// preview.
-    pub async fn of_site(&self, record: Arc<SiteRecord>, preview: Option<&str>) -> NamesResponse {
+    /// Checks the names and the origins of one site. With `preview`, only its wildcard names are
+    /// checked, with the name of that preview in place of the `*`.
+    pub async fn check_site(
+        &self,
+        record: Arc<SiteRecord>,
+        preview: Option<&str>,
+    ) -> NamesResponse {
         let mut subjects = subjects_of(&record);
         if let Some(preview) = preview {
             subjects.retain(|subject| subject.domain.starts_with('*'));
@@ -102,7 +106,7 @@ impl Checkup<'_> {
 
     /// Checks all sites, and all further names for which this node gets certificates: its own, and
     /// those of previews.
-    pub async fn of_all(&self) -> NamesResponse {
+    pub async fn check_all(&self) -> NamesResponse {
         let records = self.sites.records.all();
         let mut subjects = Vec::new();
         for record in &records {
@@ -114,6 +118,7 @@ impl Checkup<'_> {
             if listed.contains(&name) {
                 continue;
             }
+            // A further name is a preview's if a site serves it, and otherwise the node's own.
             let (domain, site) = match self.sites.records.find(|| Some(name.clone())) {
                 Some(preview) => (preview.domain, Some(preview.record.name.clone())),
                 None => (name.clone(), None),
@@ -189,7 +194,8 @@ impl Checkup<'_> {
     ) -> Option<F::Output> {
         let checking = async {
             let _turn = self.checker.turns.acquire().await.ok()?;
-            // At the deadline, each check that ends would otherwise start the next one.
+            // At the deadline, the running checks are cancelled, which frees their turns. The
+            // waiting ones must not start then.
             if Instant::now() >= deadline {
                 return None;
             }

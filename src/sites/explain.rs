@@ -94,7 +94,8 @@ impl Sites {
         Ok(explanation.response)
     }
 
-    /// Adds the guards of a request for `path`, and what answers it.
+    /// Adds to `explanation` the guards of a request for `path`, and what answers the request: a
+    /// redirect, an origin, the site's bucket, or a release.
     async fn explain_source(
         &self,
         service: &Service,
@@ -108,7 +109,11 @@ impl Sites {
             headers,
             ..
         } = *explanation;
-        explanation.add_guards(path, Target::Own, &[]).await;
+        // The site's own guards come first. Any passwords of a release are added below.
+        let release_passwords = &[];
+        explanation
+            .add_guards(path, Target::Own, release_passwords)
+            .await;
 
         let encoded_path = url.path().strip_prefix('/').unwrap_or_default();
         let asked = VisitorRequest {
@@ -122,6 +127,7 @@ impl Sites {
         };
         let settings = &name.record.settings;
         let mut decision = site.rules.decide(name, path, &asked);
+        // A path that belongs to a login server goes to that server.
         if let Some(login) = explanation.checks.own_login {
             decision.send_to_login(&login.origin, settings);
         }
@@ -130,6 +136,7 @@ impl Sites {
             explanation.response.source =
                 format!("a redirect to {location}, with the status {status}");
         } else if let Some(origin) = decision.origin.and_then(|origin| site.origins.get(origin)) {
+            // The passwords of the live release also protect the paths that go to an origin.
             let head = self.head_with_passwords(service, name).await?;
             explanation
                 .add_guards(path, Target::Own, head.live_passwords())
@@ -219,8 +226,9 @@ impl Sites {
 }
 
 impl Explanation<'_> {
-    /// Adds a line for each restriction that the site's rules and `release_passwords` put on
-    /// `path`, and checks them, unless a guard has already refused the request.
+    /// Lists each restriction that the site's rules and `release_passwords` put on `path`, unless
+    /// an earlier call has listed it. Then checks the request against them, unless it is refused
+    /// already: only the first refusal is reported.
     async fn add_guards(
         &mut self,
         path: &Spellings,
@@ -315,6 +323,7 @@ fn describe_guard(rule: &SiteRule) -> Vec<String> {
     restrictions
 }
 
+/// Says by which guard, or with which error, a request is refused.
 fn describe_rejection(rejection: Rejection) -> String {
     match *rejection.0 {
         Cause::Guard(refusal, label) => {

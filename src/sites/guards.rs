@@ -93,7 +93,8 @@ impl Guard {
 }
 
 impl ExactPattern {
-    /// Parses the value of `setting`, in which only `*` is special.
+    /// Parses `text` as a path pattern in which only `*` is special. `setting` is the name under
+    /// which an error is reported.
     fn new(setting: &str, text: &str) -> Result<Self, SiteError> {
         let has_placeholder = text.split('/').any(|segment| segment.starts_with(':'));
         let is_plain = text.starts_with('/')
@@ -120,8 +121,9 @@ impl ExactPattern {
         self.may_match_start_of(other) || other.may_match_start_of(self)
     }
 
-    /// Returns whether this pattern matches the text before the first `*` of `other`, or has
-    /// reached a `*` of its own within that text.
+    /// Returns whether this pattern may match a path that begins with the fixed start of `other`,
+    /// which is the text before its first `*`. For example, `/a/*.jpg` may match the start of
+    /// `/a/b/*`, because its own `*` can cover `b/`. A pattern without `*` must equal that start.
     fn may_match_start_of(&self, other: &Self) -> bool {
         let start = other.0.split('*').next().unwrap_or_default();
         let reaches_wildcard = match self.0.split_once('*') {

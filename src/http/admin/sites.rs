@@ -195,8 +195,8 @@ pub(crate) async fn check_names(
         network: &network,
     };
     let response = match record {
-        Some(record) => Box::pin(checkup.of_site(record, preview.as_deref())).await,
-        None => Box::pin(checkup.of_all()).await,
+        Some(record) => Box::pin(checkup.check_site(record, preview.as_deref())).await,
+        None => Box::pin(checkup.check_all()).await,
     };
     Ok(uncached_json(response))
 }

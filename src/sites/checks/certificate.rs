@@ -53,6 +53,7 @@ pub(super) fn judge(
     now: WallTime,
 ) -> CheckResult {
     match state {
+        // This node needs no certificate for a name under which a proxy serves HTTPS.
         CertificateState::Disabled
         | CertificateState::Provided {
             covers_name: false, ..
@@ -97,8 +98,9 @@ fn judge_provided(from: WallTime, until: WallTime, now: WallTime) -> CheckResult
         let detail = format!("has a certificate that is not valid before {}", day(from));
         return CheckResult::warning(detail, "check the clock of this machine");
     }
-    let lifetime = until.0 - from.0;
-    if until.0 - now.0 < EXPIRING.min(lifetime / EXPIRING_PART) {
+    let lifetime_ms = until.0 - from.0;
+    let remaining_ms = until.0 - now.0;
+    if remaining_ms < EXPIRING.min(lifetime_ms / EXPIRING_PART) {
         let detail = format!("has a certificate that expires soon, on {}", day(until));
         return CheckResult::warning(detail, renew);
     }
@@ -114,7 +116,7 @@ fn judge_ordered(
     now: WallTime,
 ) -> CheckResult {
     let detail = match until {
-        // A wildcard that cannot be proved is no problem, because the node does without it.
+        // A missing wildcard certificate is no problem, even if its order has failed.
         None if name.starts_with('*') => {
             let detail = "has no wildcard certificate, so each preview gets one of its own";
             return CheckResult::new(CheckState::Off, detail);

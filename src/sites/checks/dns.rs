@@ -29,10 +29,11 @@ pub(super) enum Route {
     Unconfirmed,
 }
 
-/// Looks up a name, and calls those of its addresses that no node has.
+/// Checks where a name leads. Returns the result, and the route by which visitors reach the nodes.
 pub(super) async fn check(checkup: &Checkup<'_>, subject: &Subject) -> (CheckResult, Route) {
     let (mut result, route) = check_addresses(checkup, subject).await;
-    // Every node serves a site. But it is unknown which others have a name of this node.
+    // The advised records list all nodes. That is right for a site, which every node serves. A name
+    // without a site is this node's --tls-name, which the other nodes may lack.
     if subject.site.is_none()
         && result.records.len() > 1
         && let Some(remedy) = &mut result.remedy
@@ -42,6 +43,8 @@ pub(super) async fn check(checkup: &Checkup<'_>, subject: &Subject) -> (CheckRes
     (result, route)
 }
 
+/// Looks up a name. It is fine if all its addresses are those of nodes. Otherwise this calls some
+/// of the other addresses, and judges the name by who answers there.
 async fn check_addresses(checkup: &Checkup<'_>, subject: &Subject) -> (CheckResult, Route) {
     let network = checkup.network;
     let domain = &subject.domain;
@@ -72,10 +75,11 @@ async fn check_addresses(checkup: &Checkup<'_>, subject: &Subject) -> (CheckResu
         return (CheckResult::new(CheckState::Fine, detail), route);
     }
 
-    // Anybody can give a site of this node a name, and must learn nothing about its network.
+    // At an exposed open node, anybody can give a site any name. Calling its addresses would let
+    // them explore the node's private network.
     if checkup.service.settings.is_exposed {
         let detail = "resolves to an address that no node has, and an open node does not call it";
-        let result = with_records(CheckState::Unknown, detail.to_owned(), domain, network);
+        let result = problem_with_advice(CheckState::Unknown, detail.to_owned(), domain, network);
         return (result, Route::Unconfirmed);
     }
 
@@ -98,16 +102,19 @@ fn unresolved(error: &LookupError, domain: &str, network: &DnsResponse) -> Check
     match error {
         LookupError::Unresolved => {
             let detail = "does not resolve".to_owned();
-            with_records(CheckState::Warning, detail, domain, network)
+            problem_with_advice(CheckState::Warning, detail, domain, network)
         }
         LookupError::Timeout => {
             let detail = "could not be looked up, because this node's resolver is silent";
-            with_records(CheckState::Unknown, detail.to_owned(), domain, network)
+            problem_with_advice(CheckState::Unknown, detail.to_owned(), domain, network)
         }
     }
 }
 
 /// Judges a name by who has answered at those of its addresses that no node has.
+///
+/// It is fine if nodes have answered. It gets a warning if another server has, or if nobody has and
+/// there is no harmless explanation. In all other cases the result is unknown.
 fn judge(answers: &[(IpAddr, Responder)], domain: &str, network: &DnsResponse) -> CheckResult {
     let addresses_with = |responders: &[Responder]| {
         let mut addresses = Vec::new();
@@ -121,7 +128,7 @@ fn judge(answers: &[(IpAddr, Responder)], domain: &str, network: &DnsResponse) -
     let of_others = addresses_with(&[Responder::OtherServer]);
     if !of_others.is_empty() {
         let detail = format!("leads to another server, at {}", listed(&of_others));
-        return with_records(CheckState::Warning, detail, domain, network);
+        return problem_with_advice(CheckState::Warning, detail, domain, network);
     }
 
     let confirmed = addresses_with(&[Responder::Node, Responder::NodeByHttps]);
@@ -139,13 +146,13 @@ fn judge(answers: &[(IpAddr, Responder)], domain: &str, network: &DnsResponse) -
     let is_all_silent = answers.iter().all(|(_, it)| *it == Responder::Nobody);
     if is_all_silent && !may_lead_to_node_unseen(&doubtful, network) {
         let detail = format!("resolves to {}, where no node answers", listed(&doubtful));
-        return with_records(CheckState::Warning, detail, domain, network);
+        return problem_with_advice(CheckState::Warning, detail, domain, network);
     }
     let detail = format!(
         "resolves to {}, which this node cannot confirm as a way to the nodes",
         listed(&doubtful)
     );
-    let mut result = with_records(CheckState::Unknown, detail, domain, network);
+    let mut result = problem_with_advice(CheckState::Unknown, detail, domain, network);
     result.remedy = result
         .remedy
         .map(|remedy| format!("unless that is your proxy, router or node, {remedy}"));
@@ -155,21 +162,23 @@ fn judge(answers: &[(IpAddr, Responder)], domain: &str, network: &DnsResponse) -
 /// Returns whether `addresses`, at which nobody has answered this node, may still lead visitors to
 /// a node.
 fn may_lead_to_node_unseen(addresses: &[IpAddr], network: &DnsResponse) -> bool {
-    // They may be those of a node that is down.
+    // The addresses of a node that is down are unknown, so these may be its addresses.
     if network.nodes.iter().any(|node| node.addresses.is_empty()) {
         return true;
     }
     let mut of_nodes = network.nodes.iter().flat_map(|node| &node.addresses);
     if addresses.iter().all(IpAddr::is_loopback) {
-        // `/etc/hosts` often gives a machine's own name such an address, which visitors never see.
+        // `/etc/hosts` often maps a machine's own name to loopback. Visitors get another address,
+        // which may lead to a node if any node has one.
         return of_nodes.any(|address| !address.is_loopback());
     }
-    // A router may forward only the connections that come from outside.
+    // A public address in front of private nodes may be a router's, which may forward only the
+    // connections that come from outside.
     addresses.iter().all(is_public) && !of_nodes.any(is_public)
 }
 
 /// Describes a problem whose remedy is to point `domain` at the nodes.
-fn with_records(
+fn problem_with_advice(
     state: CheckState,
     detail: String,
     domain: &str,
@@ -187,6 +196,7 @@ fn with_records(
 /// Says how to point `domain` at the nodes, and returns the records for that.
 fn advice(domain: &str, network: &DnsResponse) -> (&'static str, Vec<String>) {
     let is_within = |zone: &String| domain == zone || domain.ends_with(&format!(".{zone}"));
+    // `network.domains` are the zones for which the nodes are name servers.
     if network.domains.keys().any(is_within) {
         let remedy = "delegate its domain to the nodes; `gossip-cdn doctor` prints the records";
         return (remedy, Vec::new());

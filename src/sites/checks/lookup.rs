@@ -31,7 +31,7 @@ impl Lookups {
 
     /// Returns the addresses of `host`, sorted. There is at least one.
     pub(super) async fn addresses_of(&self, host: &str) -> Result<Vec<IpAddr>, LookupError> {
-        let authority = format!("{host}:0");
+        let authority = format!("{host}:0"); // The resolver needs a port, but any will do.
         let looking = async {
             let permit = Arc::clone(&self.0).acquire_owned().await.ok()?;
             let lookup = spawn_blocking(move || {
@@ -45,6 +45,7 @@ impl Lookups {
             return Err(LookupError::Timeout);
         };
 
+        // A lookup that has failed counts as one without addresses.
         let found = found.unwrap_or_default();
         let mut addresses: Vec<IpAddr> = found.iter().map(SocketAddr::ip).collect();
         addresses.sort();

@@ -15,7 +15,8 @@ use crate::site::host_in;
 
 const CORRECT_URL: &str = "correct its URL with `gossip-cdn site apply`";
 
-/// Probes the server at `index` among the URLs of the origin `name`.
+/// Probes the server at `index` among the URLs of the origin `name`. Looks up its host name first,
+/// so that a problem with DNS gets a message of its own.
 pub(super) async fn check(
     checkup: &Checkup<'_>,
     record: &Arc<SiteRecord>,
@@ -60,8 +61,9 @@ pub(super) async fn check(
     }
 }
 
-/// Returns whether only the proxy rules of releases lead to an origin. It then gets its own name in
-/// requests, and not the site's.
+/// Returns whether the origin `name` is no login server, and no rule of the site names it. Only the
+/// proxy rules of releases can then lead to it. Their requests have the origin's own host name, and
+/// not the site's.
 fn is_only_for_proxy_rules(site: &SiteSettings, name: &str) -> bool {
     let is_login_server = site.origins.get(name).is_some_and(|it| it.check.is_some());
     let has_rule = site
@@ -88,17 +90,18 @@ fn judge_status(status: StatusCode) -> CheckResult {
     }
 }
 
+/// Describes a probe that got no response, with a remedy.
 fn judge_error(error: ProbeError) -> CheckResult {
-    let check_path = format!("check that server and its firewall, or {CORRECT_URL}");
+    let if_unreachable = format!("check that server and its firewall, or {CORRECT_URL}");
     match error {
         ProbeError::Refused => CheckResult::warning(
             "refuses the connection",
             format!("start that server, or {CORRECT_URL}"),
         ),
         ProbeError::Unreachable(why) => {
-            CheckResult::warning(format!("cannot be reached: {why}"), check_path)
+            CheckResult::warning(format!("cannot be reached: {why}"), if_unreachable)
         }
-        ProbeError::Timeout => CheckResult::warning("does not answer in time", check_path),
+        ProbeError::Timeout => CheckResult::warning("does not answer in time", if_unreachable),
         ProbeError::Tls(why) => CheckResult::warning(
             format!("fails in TLS: {why}"),
             "check the scheme and the port in its URL, and its certificate; the origin's settings \

@@ -44,7 +44,8 @@ struct Port {
 }
 
 /// Calls `address` under the name `host`, at all likely ports at once, and returns who has
-/// answered. An address that may be a metadata service is never called.
+/// answered. If the ports differ, the greatest [`Responder`] counts. An address that may be a
+/// cloud's metadata service is never called.
 pub(super) async fn identify(checkup: &Checkup<'_>, host: &str, address: IpAddr) -> Responder {
     if may_serve_metadata(address) {
         return Responder::Nobody;
@@ -54,6 +55,7 @@ pub(super) async fn identify(checkup: &Checkup<'_>, host: &str, address: IpAddr)
         calls.push(timeout(TIMEOUT, call(checkup, host, address, port)));
     }
 
+    // No answer beats `NodeByHttps`, so the other calls are not awaited after that.
     let mut best = Responder::Nobody;
     while best != Responder::NodeByHttps
         && let Some(result) = calls.next().await
@@ -86,9 +88,10 @@ fn likely_ports(service: &Service) -> BTreeSet<Port> {
     ports
 }
 
-/// Asks the server at one port for its id.
+/// Asks the server at one port of `address` for its node id, and returns who has answered.
 async fn call(checkup: &Checkup<'_>, host: &str, address: IpAddr, port: Port) -> Responder {
     let target = SocketAddr::new(address, port.number);
+    // Connect to exactly this address, whatever the host name in the URL resolves to.
     let connector = Connector::new(async move |_: &Uri| {
         Ok(Stream::Plain(connect_to_any(&[target]).await?.into()))
     });
@@ -106,6 +109,7 @@ async fn call(checkup: &Checkup<'_>, host: &str, address: IpAddr, port: Port) ->
     };
 
     let status = response.status();
+    // 200 and 404 are a server's own answers. Any other status may come from a proxy for the nodes.
     if status != StatusCode::OK && status != StatusCode::NOT_FOUND {
         return Responder::Unclear;
     }

@@ -24,8 +24,8 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b':')
     .remove(b'@');
 
-/// Returns a path, with its query unchanged, in its canonical spelling: with its case, without
-/// empty segments and `.`, and with only the necessary escapes, in uppercase.
+/// Returns the canonical spelling of a path. It has no empty segments and no `.`, and only the
+/// necessary escapes, with uppercase digits. The case of its letters and its query do not change.
 ///
 /// Returns `None` if the path has `..`, an encoded slash, a backslash, a semicolon, a control
 /// character or double encoding, or is not UTF-8.
@@ -38,7 +38,7 @@ pub(super) fn canonical(path_and_query: &str) -> Option<String> {
         if is_ambiguous(&decoded) {
             return None;
         }
-        // Such a segment is dropped. If it is the last one, the path ends in a slash.
+        // An empty segment or `.` is dropped. If it is the last one, the path ends in a slash.
         is_folder = decoded.is_empty() || decoded == ".";
         if !is_folder {
             result.push('/');

@@ -59,7 +59,8 @@ pub(crate) enum Target<'a> {
 }
 
 impl<'a> Target<'a> {
-    /// Returns the target for the file `key`, to which `route` has led.
+    /// Returns the target for the file `key`: `OwnFile` if `route` says that the request's path
+    /// stands for this file, and `OtherFile` for any other route.
     pub(crate) fn of_file(key: &'a str, route: &Route) -> Self {
         if matches!(route, Route::File(_)) {
             Self::OwnFile(key)
@@ -217,7 +218,9 @@ impl<'a> Checks<'a> {
         }
 
         if matches!(target, Target::Own) {
-            self.opens_private_file = rules.iter().any(|rule| self.is_opened_by(rule.guard));
+            self.opens_private_file = rules
+                .iter()
+                .any(|rule| self.is_private_file_opened_by(rule.guard));
         }
         Ok(())
     }
@@ -234,6 +237,7 @@ impl<'a> Checks<'a> {
     /// Counts the request against the guard's rate limit, and fails if that is exceeded. A request
     /// that is only explained does not count.
     fn check_rate(&self, guard: &Guard) -> Result<(), Refusal> {
+        // A request that is only explained is the one kind without this callback.
         let is_real_request = self.visitor.refuse_own_key.is_some();
         match &guard.rate {
             Some(limiter) if is_real_request => {
@@ -252,6 +256,7 @@ impl<'a> Checks<'a> {
         match has_valid_login(self.passwords, logins, headers, self.visitor.address).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Refusal::Password),
+            // The visitor has made too many guesses.
             Err(wait) => Err(Refusal::Rate(wait)),
         }
     }
@@ -262,15 +267,17 @@ impl<'a> Checks<'a> {
         let Some(names) = &guard.signed_by else {
             return Ok(());
         };
-        // A signature for `/a/` covers the file that this path stands for.
+        // A signature for `/a/` also covers `a/index.html`. So for such a file, judge the request's
+        // own path instead.
         let target = match target {
             Target::OwnFile(_) => Target::Own,
             Target::Own | Target::OtherFile(_) | Target::Proxy(_) | Target::Override => target,
         };
         let Some(uri) = self.judged_uri(target)? else {
-            return Ok(());
+            return Ok(()); // An override needs no verdict.
         };
-        if self.signed.contains(&(names, uri.clone())) {
+        let is_already_verified = self.signed.contains(&(names, uri.clone()));
+        if is_already_verified {
             return Ok(());
         }
         let Some(signature) = &self.credentials.signature else {
@@ -315,7 +322,7 @@ impl<'a> Checks<'a> {
         let login = site.logins.iter().find(|login| login.origin == *name);
         let login = login.ok_or_else(|| Problem::internal("a rule names no login server"))?;
         let Some(uri) = self.judged_uri(target).map_err(|why| why.by(label))? else {
-            return Ok(());
+            return Ok(()); // An override needs no verdict.
         };
         let question = (login.origin.as_str(), uri);
         let is_own_path = self.own_login.is_some_and(|own| own.origin == *name);
@@ -323,14 +330,15 @@ impl<'a> Checks<'a> {
             return Ok(());
         }
 
-        // The login server gets `Authorization`, unless that has a password of the site. So the
-        // header must not have an access key.
+        // The login server will see the header `Authorization`, unless that has a password of the
+        // site. It must not see an access key of this network, so refuse a request that has one.
         if let Some(refuse_own_key) = self.visitor.refuse_own_key
             && !self.has_password
         {
             refuse_own_key()?;
         }
-        let consent = self.ask(login, &question.1).await;
+        let (_, uri) = &question;
+        let consent = self.ask(login, uri).await;
         self.on_consent(login, &consent.map_err(|why| why.by(label))?);
         self.consents.push(question);
         Ok(())
@@ -339,7 +347,8 @@ impl<'a> Checks<'a> {
     /// Returns the canonical path and the query of `target`, for a signature or a login server to
     /// judge, and notes that a path was judged. Fails if the path is ambiguous.
     ///
-    /// Returns `None` for an override, which needs no verdict, because its header is removed.
+    /// Returns `None` for a path in a header such as `X-Original-URL` ([`Target::Override`]). That
+    /// needs no verdict, because the header is removed.
     fn judged_uri(&mut self, target: Target<'_>) -> Result<Option<String>, Refusal> {
         let own = &self.visitor.request.uri;
         let uri = match target {
@@ -358,8 +367,9 @@ impl<'a> Checks<'a> {
         uri.map(Some).ok_or(Refusal::AmbiguousPath)
     }
 
-    /// Returns whether `guard` opens the private object that the request's path names.
-    fn is_opened_by(&self, guard: &Guard) -> bool {
+    /// Returns whether the `private_files` of `guard` let the visitor read the object at the
+    /// request's path, even if it is private. That never applies to folders or to releases.
+    fn is_private_file_opened_by(&self, guard: &Guard) -> bool {
         let Some(pattern) = &guard.private_files else {
             return false;
         };
@@ -408,6 +418,8 @@ impl<'a> Checks<'a> {
         'a: 'd,
     {
         let copied_names = &self.site.copied_headers;
+        // A request for a login server's own path goes to that server. In any other, the headers
+        // that login servers have set replace the visitor's headers of those names.
         let changes = match self.own_login {
             Some(login) => {
                 let uri = &self.visitor.request.uri;
@@ -419,11 +431,12 @@ impl<'a> Checks<'a> {
                 added: self.copied.clone(),
             },
         };
-        // A response for a visitor whom the origin knows is not for anybody else.
+        // Added headers may tell the origin who the visitor is. The response may then be personal,
+        // so it bypasses the cache.
         let mut sharing = decision.sharing;
         sharing.bypass |= !changes.added.is_empty();
 
-        // The proxy rule of a release cannot set these headers either.
+        // Only login servers may set the copied headers, so drop those that a proxy rule has set.
         let is_copied = |name: &str| copied_names.iter().any(|it| *it == as_gateways_read(name));
         terms.headers.retain(|(name, _)| !is_copied(name));
         if let Some(target) = &mut terms.target {
