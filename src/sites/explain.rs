@@ -327,7 +327,10 @@ fn describe_guard(rule: &SiteRule) -> Vec<String> {
 fn describe_rejection(rejection: Rejection) -> String {
     match *rejection.0 {
         Cause::Guard(refusal, label) => {
-            format!("by `{}` of {label}, because {refusal}", refusal.guard())
+            format!(
+                "by `{}` of {label}, because {refusal}",
+                refusal.guard_name()
+            )
         }
         Cause::Error(problem) => format!("with the error {}", problem.kind()),
     }

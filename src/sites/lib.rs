@@ -148,8 +148,10 @@ impl Sites {
     pub fn receive(&self, request: &mut ServiceRequest, name: &SiteName) {
         let settings = &name.record.settings;
         let has_login = settings.origins.values().any(|it| it.check.is_some());
-        // A redirect to the main domain passes the request on as it came.
-        if (has_login || !settings.signers.is_empty())
+        let uses_credentials = has_login || !settings.signers.is_empty();
+        // A redirect to the main domain keeps the signature in its URL. An invalid site is skipped
+        // too, because `Visit` refuses to serve it.
+        if uses_credentials
             && !settings.redirect_from.contains(&name.host)
             && let Ok(site) = self.site(&name.record)
         {

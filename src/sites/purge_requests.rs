@@ -24,6 +24,7 @@ use crate::visit::{Files, Visit};
 /// Returns whether a method asks a cache to remove responses: `PURGE`, or one of its relatives such
 /// as `BAN`, `FULLBAN` and `URLPURGE`.
 pub fn is_purge(method: &Method) -> bool {
+    // This spares `GET` and `HEAD` the search below.
     if method.is_safe() {
         return false;
     }
@@ -42,7 +43,8 @@ pub(crate) fn parse_purge_from(settings: &SiteSettings) -> Result<Vec<AddressRan
 }
 
 impl<F: Files> Visit<'_, F> {
-    /// Answers a request for which [`is_purge`] holds, after all live nodes have the purge.
+    /// Answers a request for which [`is_purge`] holds: checks its sender, purges the URL or the
+    /// folder that it names on all live nodes, and reports how many of them have confirmed that.
     pub(crate) async fn purge(&self, site: &Site) -> Result<HttpResponse, Problem> {
         let request = self.request;
         check_sender(request, &site.purge_from)?;
@@ -55,6 +57,7 @@ impl<F: Files> Visit<'_, F> {
         }
 
         let settings = &self.name.record.settings;
+        // A name that only redirects has nothing cached, so the purge is meant for the main domain.
         let host = match settings.main_domain() {
             Some(domain) if settings.redirect_from.contains(&self.name.host) => domain,
             Some(_) | None => &self.name.host,
@@ -77,7 +80,8 @@ impl<F: Files> Visit<'_, F> {
             details.subject = Some(host.to_owned());
         });
 
-        // Some applications hang up without waiting for the response, which ends this handler.
+        // Some applications hang up without waiting for the response, which ends this handler. So
+        // the purge runs as a task of its own.
         let worker = Data::clone(self.worker);
         let purging = actix_rt::spawn(async move { worker.purge(vec![target]).await });
         let nodes = purging.await.map_err(Problem::internal)?;
@@ -92,7 +96,7 @@ impl<F: Files> Visit<'_, F> {
     }
 }
 
-/// Fails unless a request has begun at an address in `allowed`.
+/// Fails unless the request's first sender, before any proxies, is known and is in `allowed`.
 fn check_sender(request: &HttpRequest, allowed: &[AddressRange]) -> Result<(), Problem> {
     let no_proxies = TrustedProxies::default();
     let proxies = request.app_data().unwrap_or(&no_proxies);

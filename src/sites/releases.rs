@@ -59,7 +59,7 @@ pub(crate) struct KnownHead {
 }
 
 impl KnownHead {
-    /// Returns the passwords of the live release.
+    /// Returns the passwords of the live release, which is the first one in the head.
     pub(crate) fn live_passwords(&self) -> &[Password] {
         match self.head.releases.first() {
             Some(live) => &live.passwords,
@@ -188,8 +188,10 @@ async fn live_head(
 ) -> Result<KnownHead, Error> {
     let read_head = service.site_head(bucket, Series::Releases);
     let current = match held {
+        // There is nothing to fall back on, so this has no timeout.
         None => read_head.await?,
         Some(held) => match timeout(HEAD_WAIT, read_head).await {
+            // The time is up, or no node can supply the bytes of the head.
             Err(_) | Ok(Err(Error::NoHolder | Error::Lost | Error::Damaged)) => {
                 return Ok(KnownHead {
                     head: Arc::clone(&held.head),

@@ -28,11 +28,14 @@ pub(crate) fn apply(query: &str, headers: &mut HeaderMap) -> Result<(), Problem>
     Ok(())
 }
 
+/// Sets `Content-Disposition` to `text`. That may turn an inline file into an attachment, but never
+/// an attachment into an inline file.
 fn set_disposition(text: &str, headers: &mut HeaderMap) -> Result<(), Problem> {
-    let is_inline = (headers.get(CONTENT_DISPOSITION)).is_none_or(|it| has_type(it, "inline"));
+    let present = headers.get(CONTENT_DISPOSITION);
+    let was_inline = present.is_none_or(|present| has_type(present, "inline"));
     match HeaderValue::from_str(text) {
         Ok(value)
-            if has_type(&value, "attachment") || (is_inline && has_type(&value, "inline")) =>
+            if has_type(&value, "attachment") || (was_inline && has_type(&value, "inline")) =>
         {
             headers.insert(CONTENT_DISPOSITION, value);
             Ok(())

@@ -329,6 +329,7 @@ fn parse_origin(settings: &OriginSettings, site: &SiteSettings) -> Result<Origin
     })
 }
 
+/// Validates the setting `max_requests`.
 fn parse_max_requests(count: u32) -> Result<u16, SiteError> {
     match u16::try_from(count) {
         Ok(count @ 1..) => Ok(count),

@@ -117,9 +117,10 @@ impl<F: Files> Visit<'_, F> {
     }
 
     /// Applies the site's rules to the request, gets the response from the source that they choose,
-    /// and sets their response headers.
+    /// and sets their response headers. A purge and a redirect to the main domain bypass the rules.
     async fn answer(&self, body: Payload) -> Result<HttpResponse, Problem> {
         let site = self.site()?;
+        // `CONNECT` names a host instead of a path, so no rule could match it.
         if self.request.method() == Method::CONNECT {
             return Err(unclear_path());
         }
@@ -155,6 +156,7 @@ impl<F: Files> Visit<'_, F> {
         let mut decision = with_asked(request, &self.name.host, |asked| {
             site.rules.decide(self.name, &path, asked)
         });
+        // A login server answers its own paths, whatever source the rules have chosen.
         if let Some(login) = checks.own_login {
             decision.send_to_login(&login.origin, &self.name.record.settings);
         }
@@ -165,6 +167,8 @@ impl<F: Files> Visit<'_, F> {
         let result = self
             .serve_source(&site, &decision, &path, &mut checks, body)
             .await;
+        // Parameters such as `response-content-disposition` apply only to a file with a signature,
+        // and not to the response of an origin.
         let is_signed_file = checks.is_signed() && !request.extensions().contains::<ForOrigin>();
         let mut answer = self.finish(result, &decision, checks);
         if is_signed_file && answer.status().is_success() {
@@ -186,7 +190,7 @@ impl<F: Files> Visit<'_, F> {
             Ok(answer) => answer,
             Err(Cause::Error(problem)) => HttpResponse::from_error(problem),
             Err(Cause::Guard(refusal, _)) => {
-                let guard = refusal.guard();
+                let guard = refusal.guard_name();
                 note(self.request, |details| details.refused_by = Some(guard));
                 is_from_login = matches!(refusal, Refusal::Login(_));
                 refusal.into_response()
@@ -195,6 +199,7 @@ impl<F: Files> Visit<'_, F> {
         apply_site_rules(&mut answer, &decision.response_headers);
 
         let headers = answer.headers_mut();
+        // A response that is reused for a later request would bypass the guards.
         if checks.is_guarded {
             reuse::forbid(self.request);
         }

@@ -126,6 +126,7 @@ impl Logs {
     /// since the settings were read. Also returns true if the bucket cannot be read.
     pub(crate) fn has_ended(&self, service: &Service, subject: &Subject) -> bool {
         let name = subject.name().unwrap_or_default();
+        // Only a log about a bucket has an incarnation, and can end in this way.
         let Some(incarnation) = self.buckets.read().get(name).copied() else {
             return false;
         };
@@ -343,7 +344,7 @@ impl Traffic {
     }
 }
 
-/// Splits `text` after the last whole line that ends within `room` bytes.
+/// Splits `text` into the whole lines that fit into `room` bytes, and the rest.
 fn split_lines(text: &str, room: u64) -> (&str, &str) {
     let room = usize::try_from(room).unwrap_or(usize::MAX).min(text.len());
     let last_break = text.as_bytes()[..room]

@@ -29,8 +29,8 @@ pub(crate) struct Credentials {
 pub(super) struct Cookie(Vec<u8>);
 
 impl Credentials {
-    /// Removes the credentials from a request for `site`. If a guard will judge its path, also
-    /// gives the path its canonical spelling.
+    /// Removes the credentials from a request for `site`, and returns them. If a guard will judge
+    /// the path, or a login server may own it, also gives the path its canonical spelling.
     pub(crate) fn take(request: &mut RequestHead, site: &Site, name: &SiteName) -> Self {
         let whole_path = request.uri.path_and_query().map_or("/", |it| it.as_str());
         let mut taken = Self {
@@ -51,6 +51,7 @@ impl Credentials {
             site.logins.iter().any(|login| login.owns_cookie(cookie))
         });
 
+        // Put the path back into the request, without the signature.
         let path = site.path_for_source(name, &taken.sent_path);
         if path == whole_path {
             return taken;
@@ -74,6 +75,7 @@ impl Site {
     pub(crate) fn path_for_source(&self, name: &SiteName, path_and_query: &str) -> String {
         let path = path_and_query.split('?').next().unwrap_or_default();
         // Most paths are canonical already, and then need not be compared with the rules.
+        // A path that has no canonical spelling stays as it is, for the guards to refuse.
         if let Some(canonical) = canonical(path_and_query)
             && canonical != path_and_query
             && let Some(spellings) = Spellings::of_request(path)
@@ -134,10 +136,10 @@ impl Cookie {
     }
 }
 
-/// Removes the cookies whose names `is_wanted` accepts from a request, and returns them.
-fn take_cookies(headers: &mut HeaderMap, is_wanted: impl Fn(&str) -> bool) -> Vec<Cookie> {
+/// Removes the cookies whose names `should_take` accepts from a request, and returns them.
+fn take_cookies(headers: &mut HeaderMap, should_take: impl Fn(&str) -> bool) -> Vec<Cookie> {
     let mut cookies = Cookie::all_in(headers);
-    let taken = Vec::from_iter(cookies.extract_if(.., |cookie| is_wanted(cookie.name())));
+    let taken = Vec::from_iter(cookies.extract_if(.., |cookie| should_take(cookie.name())));
     if !taken.is_empty() {
         headers.remove(header::COOKIE);
         if let Some(rest) = Cookie::header(cookies.iter()) {
@@ -155,6 +157,7 @@ fn remove_signature_from_referer(headers: &mut HeaderMap) {
             Some((_, rest)) => HeaderValue::try_from(rest).ok(),
             None => Some(referer),
         };
+        // If the rest is no valid header value, the request goes on without this header.
         if let Some(cleaned) = cleaned {
             headers.append(header::REFERER, cleaned);
         }

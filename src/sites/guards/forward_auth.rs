@@ -38,7 +38,8 @@ const NOT_FOR_CHECK: [&str; 9] = [
 ];
 
 impl Checks<'_> {
-    /// Asks `login` about the canonical path and query `uri`. Returns the headers of its consent.
+    /// Asks `login` whether the visitor may have `uri`, a canonical path and query. If the server
+    /// consents with a 2xx, returns the headers of that response. Any other outcome is a refusal.
     pub(super) async fn ask(&self, login: &Login, uri: &str) -> Result<HeaderMap, Refusal> {
         let no_verdict = |why: &str| Refusal::NoVerdict(why.to_owned());
         let Some(origin) = self.site.origins.get(&login.origin) else {
@@ -113,10 +114,11 @@ impl Checks<'_> {
         changes
     }
 
-    /// Keeps the headers that `login` has set for the origin, and the cookies that it has set for
-    /// the visitor.
+    /// Takes two things from `consent`, the headers of a 2xx from `login`: the values of its
+    /// `copy_headers`, which go to the origin, and its new cookies, which go to the visitor.
     pub(super) fn on_consent(&mut self, login: &Login, consent: &HeaderMap) {
         for name in &login.copy_headers {
+            // The latest consent replaces the values of an earlier one, even if it has none.
             self.copied.remove(name);
             for value in consent.get_all(name) {
                 self.copied.append(name.clone(), value.clone());
@@ -124,8 +126,8 @@ impl Checks<'_> {
         }
         for header in consent.get_all(header::SET_COOKIE) {
             self.new_cookies.push(header.clone());
-            // The server may have renewed its session, and would refuse the old one if it is asked
-            // again about the target of a rewrite.
+            // After a rewrite, the server is asked again during this request. It may just have
+            // renewed its session and would refuse the old cookie, so the new one replaces that.
             let cookie = Cookie::set_by(header);
             if login.owns_cookie(cookie.name()) {
                 let cookies = &mut self.credentials.cookies;
@@ -140,7 +142,7 @@ impl Checks<'_> {
 async fn headers_of_consent(response: HttpResponse) -> HeaderMap {
     let (head, body) = response.into_parts();
     if matches!(body.size(), BodySize::Sized(..=MAX_BODY)) {
-        // The verdict does not depend on the body.
+        // The body is read only so that the connection can be used again, so errors do not matter.
         drop(timeout(BODY_TIMEOUT, body::to_bytes(body)).await);
     }
     head.headers().clone()

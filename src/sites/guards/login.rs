@@ -39,7 +39,7 @@ pub(crate) struct Login {
 pub(crate) fn parse_logins(site: &SiteSettings) -> Result<Vec<Login>, SiteError> {
     let mut logins = Vec::new();
     for (name, settings) in &site.origins {
-        let parsed = Login::of(name, settings, site, &logins);
+        let parsed = Login::parse(name, settings, site, &logins);
         if let Some(login) = parsed.map_err(|error| error.within("origins", name))? {
             logins.push(login);
         }
@@ -50,14 +50,14 @@ pub(crate) fn parse_logins(site: &SiteSettings) -> Result<Vec<Login>, SiteError>
 impl Login {
     /// Parses the origin `name` of `site`. Returns `None` if it is no login server. Fails if its
     /// own paths overlap those of an `earlier` login server.
-    fn of(
+    fn parse(
         name: &str,
         settings: &OriginSettings,
         site: &SiteSettings,
         earlier: &[Self],
     ) -> Result<Option<Self>, SiteError> {
         let Some(check) = &settings.check else {
-            refuse_settings_of_login(settings)?;
+            refuse_login_only_settings(settings)?;
             return Ok(None);
         };
         if canonical(check).is_none() || check.contains('#') || check.parse::<Uri>().is_err() {
@@ -72,7 +72,8 @@ impl Login {
                 let why = format!("the origin {} has some of these paths too", other.origin);
                 return Err(SiteError::new("own_paths", why));
             }
-            own_paths.push((Glob::new(text), pattern));
+            let in_any_spelling = Glob::new(text);
+            own_paths.push((in_any_spelling, pattern));
         }
         // The names of cookies have the same syntax as those of headers.
         let is_name = |name: &String| HeaderName::try_from(name).is_ok();
@@ -126,7 +127,7 @@ impl Login {
 }
 
 /// Fails if an origin without a `check` has a setting that needs one.
-fn refuse_settings_of_login(settings: &OriginSettings) -> Result<(), SiteError> {
+fn refuse_login_only_settings(settings: &OriginSettings) -> Result<(), SiteError> {
     for (setting, values) in [
         ("own_paths", &settings.own_paths),
         ("own_cookies", &settings.own_cookies),
@@ -140,8 +141,10 @@ fn refuse_settings_of_login(settings: &OriginSettings) -> Result<(), SiteError> 
     Ok(())
 }
 
-/// Parses a name in the `copy_headers` of an origin of `site`.
+/// Parses a name in the `copy_headers` of an origin of `site`. Fails if that header has another
+/// source than the login server: the node, the visitor's request, or any `request_headers`.
 fn parse_copied_header(name: &str, site: &SiteSettings) -> Result<HeaderName, String> {
+    // Only the name is known yet, so it is checked with an empty value.
     check_request_header(name, "")?;
     let header = HeaderName::try_from(name).map_err(|error| error.to_string())?;
     let normalized = as_gateways_read(header.as_str());
@@ -151,7 +154,7 @@ fn parse_copied_header(name: &str, site: &SiteSettings) -> Result<HeaderName, St
 
     let of_origins = site.origins.values().map(|it| &it.request_headers);
     let of_rules = site.rules.iter().map(|it| &it.request_headers);
-    for (other, _) in of_origins.chain(of_rules).flatten() {
+    for (other, _value) in of_origins.chain(of_rules).flatten() {
         if as_gateways_read(&other.to_ascii_lowercase()) == normalized {
             return Err(format!(
                 "{name} is in request_headers too, but only the login server may set it"

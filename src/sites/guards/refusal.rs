@@ -48,8 +48,8 @@ impl Refusal {
         Rejection(Box::new(Cause::Guard(self, label.to_owned())))
     }
 
-    /// Returns the name of the guard in the statistics.
-    pub(crate) fn guard(&self) -> &'static str {
+    /// Returns the name of the guard that has refused, as statistics and explanations show it.
+    pub(crate) fn guard_name(&self) -> &'static str {
         match self {
             Self::AmbiguousPath => "path",
             Self::Address => "allow",
@@ -75,6 +75,7 @@ impl Refusal {
                 "address",
                 "This page is not available from your address.",
             ),
+            // `as_secs` rounds down, so one second is added.
             Self::Rate(wait) => Problem::new(
                 StatusCode::TOO_MANY_REQUESTS,
                 "rate",

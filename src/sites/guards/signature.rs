@@ -124,7 +124,7 @@ impl Signature {
         allowed: &[String],
         request: &SignedRequest<'_>,
     ) -> Result<(), SignatureError> {
-        let name = self.text(KEY_PAIR_ID)?;
+        let name = self.required(KEY_PAIR_ID)?;
         if !allowed.contains(name) {
             return Err(SignatureError::UnknownSigner);
         }
@@ -134,10 +134,10 @@ impl Signature {
             Some("SHA256") => Hash::Sha256,
             Some(_) => return Err(SignatureError::Malformed(HASH_ALGORITHM)),
         };
-        let signature = self.bytes(SIGNATURE)?;
+        let signature = self.decode_base64(SIGNATURE)?;
 
         if self.0.contains_key(POLICY) {
-            let policy = self.bytes(POLICY)?;
+            let policy = self.decode_base64(POLICY)?;
             if !key.has_signed(&policy, hash, &signature) {
                 return Err(SignatureError::Wrong);
             }
@@ -145,8 +145,9 @@ impl Signature {
         }
 
         // The request has no custom policy, so the signature must be that of a canned one.
-        let expires = self.text(EXPIRES)?.parse();
+        let expires = self.required(EXPIRES)?.parse();
         let expires = expires.map_err(|_| SignatureError::Malformed(EXPIRES))?;
+        // Signers spell a URL in different ways, so several texts are tried.
         let policies = policy::canned(request, expires);
         let is_signed = |policy: &String| key.has_signed(policy.as_bytes(), hash, &signature);
         if !policies.iter().any(is_signed) {
@@ -155,13 +156,14 @@ impl Signature {
         policy::check_expiry(expires, request.now)
     }
 
-    fn text(&self, name: &'static str) -> Result<&String, SignatureError> {
+    /// Returns the value of the field `name`. Fails if the request lacks it.
+    fn required(&self, name: &'static str) -> Result<&String, SignatureError> {
         self.0.get(name).ok_or(SignatureError::Malformed(name))
     }
 
     /// Decodes a field. CloudFront's base64 has `-`, `_` and `~` in place of `+`, `=` and `/`.
-    fn bytes(&self, name: &'static str) -> Result<Vec<u8>, SignatureError> {
-        let text = self.text(name)?;
+    fn decode_base64(&self, name: &'static str) -> Result<Vec<u8>, SignatureError> {
+        let text = self.required(name)?;
         let standard = text.replace('-', "+").replace('_', "=").replace('~', "/");
         let bytes = BASE64.decode(standard);
         bytes.map_err(|_| SignatureError::Malformed(name))

@@ -60,14 +60,15 @@ pub(super) fn extent_of(request: &HttpRequest) -> Result<Extent<'_>, Problem> {
         Some(target) if target.as_str().starts_with('/') => target.as_str(),
         Some(_) | None => return Err(unsupported("a target without a path")),
     };
-    // People write a folder in the way of a shell.
+    // `/FOLDER/*`, as people write it in a shell.
     if let Some(folder) = target.strip_suffix('*')
         && folder.ends_with('/')
         && !folder.contains(OPERATORS)
     {
         return Ok(Extent::Below(folder));
     }
-    // No URL has a backslash, but the patterns that come without a header do.
+    // Some patterns come without a header. They show themselves by a backslash, which no URL has,
+    // or by a wildcard at the end of the path.
     let has_wildcard_end = target.ends_with("/.*") || target.ends_with("/*");
     let is_pattern = asks_for_pattern(headers)?
         || target.contains('\\')
@@ -76,18 +77,20 @@ pub(super) fn extent_of(request: &HttpRequest) -> Result<Extent<'_>, Problem> {
         return Ok(Extent::Url(target));
     }
 
-    // A pattern without other operators than a final `.*` purges the whole folder in which it
-    // begins.
+    // The only supported pattern is plain text with an optional `.*` at its end. It purges the
+    // whole folder in which that text ends, so `/blog/post.*` purges `/blog/`.
     let beginning = target.strip_suffix(".*").unwrap_or(target);
     match beginning.rfind('/') {
         Some(slash) if !beginning.contains(OPERATORS) => {
-            Ok(Extent::Below(beginning.split_at(slash + 1).0))
+            let (folder, _start_of_name) = beginning.split_at(slash + 1);
+            Ok(Extent::Below(folder))
         }
         Some(_) | None => Err(unsupported("this regular expression")),
     }
 }
 
-/// Fails if a header or a body may name other responses than the target does.
+/// Fails if the request has a body, or a header with one of the [`SELECTORS`] in its name. Either
+/// may name other responses than the target does.
 fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
     let has_body = headers.contains_key(header::TRANSFER_ENCODING)
         || headers
@@ -99,7 +102,9 @@ fn check_headers(headers: &HeaderMap) -> Result<(), Problem> {
     for name in headers.keys() {
         let name = as_gateways_read(name.as_str());
         let is_selector = name.split('-').any(|word| SELECTORS.contains(&word));
-        if is_selector && !is_from_proxy(&name) && name != TRACING_TAGS {
+        // Proxies and tracing add their headers to every request, so those select nothing.
+        let is_incidental = is_from_proxy(&name) || name == TRACING_TAGS;
+        if is_selector && !is_incidental {
             return Err(unsupported(&format!("the header {name:.64}")));
         }
     }
@@ -123,6 +128,7 @@ fn asks_for_pattern(headers: &HeaderMap) -> Result<bool, Problem> {
     Ok(is_pattern)
 }
 
+/// Returns the refusal of a purge that uses `what`, such as "a body".
 fn unsupported(what: &str) -> Problem {
     let why = format!(
         "Nothing was purged, because {what} is not supported. Send PURGE for one URL, or for a \

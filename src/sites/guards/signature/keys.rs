@@ -75,7 +75,7 @@ impl PublicKey {
         }
     }
 
-    /// Verifies a signature of RSASSA-PKCS1-v1_5.
+    /// Returns whether `signature` is this key's signature of `message` (RSASSA-PKCS1-v1_5).
     pub(super) fn has_signed(&self, message: &[u8], hash: Hash, signature: &[u8]) -> bool {
         let algorithm = match hash {
             Hash::Sha1 => &RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY,
@@ -93,6 +93,7 @@ fn rsa_key_in(info: &[u8]) -> ASN1Result<Option<Vec<u8>>> {
         reader.read_sequence(|reader| {
             let algorithm = reader.next().read_sequence(|reader| {
                 let algorithm = reader.next().read_oid()?;
+                // The parameters are not needed, but a sequence must be read to its end.
                 reader.read_optional(|parameters| parameters.read_der())?;
                 Ok(algorithm)
             })?;
@@ -102,15 +103,16 @@ fn rsa_key_in(info: &[u8]) -> ASN1Result<Option<Vec<u8>>> {
     })
 }
 
-/// Returns the size of an `RSAPublicKey`.
+/// Returns the size of an `RSAPublicKey`: the number of bits in its modulus.
 fn modulus_bits(key: &[u8]) -> ASN1Result<usize> {
     let (modulus, _is_positive) = yasna::parse_der(key, |reader| {
         reader.read_sequence(|reader| {
             let modulus = reader.next().read_bigint_bytes()?;
-            reader.next().read_u64()?;
+            let _exponent = reader.next().read_u64()?;
             Ok(modulus)
         })
     })?;
+    // The modulus is big-endian, so the zero bits at the start of its first byte do not count.
     let unused_bits = modulus.first().map_or(0, |byte| byte.leading_zeros());
     Ok(modulus.len() * 8 - unused_bits as usize)
 }

@@ -85,20 +85,23 @@ fn time_of(seconds: u64) -> WallTime {
     WallTime(seconds.min(253_402_300_799) * 1000)
 }
 
-/// Returns the texts that a canned policy for `request` may have.
+/// Returns the up to three texts that a canned policy for `request` may have.
 ///
-/// A signer may sign a URL with a space or an umlaut as it got it, and the browser then escapes
-/// these. botocore 1.45 writes such a letter as `\u00fc` in JSON, and AWS's signer for JavaScript
-/// writes UTF-8 in its cookies.
+/// A signer may have signed a URL with a raw space or umlaut, which the browser has escaped since.
+/// So the URL in the policy may be:
+///
+/// 1. as it was sent;
+/// 2. as it was typed, in UTF-8, as in the cookies of AWS's signer for JavaScript;
+/// 3. as it was typed, with JSON escapes such as `\u00fc`, as botocore 1.45 writes it.
 pub(super) fn canned(request: &SignedRequest<'_>, expires: u64) -> Vec<String> {
     let policy_for = |path: &str| {
         let url = serde_json::json!(format!("{}://{}{path}", request.scheme, request.host));
         let condition = format!(r#"{{"DateLessThan":{{"AWS:EpochTime":{expires}}}}}"#);
         format!(r#"{{"Statement":[{{"Resource":{url},"Condition":{condition}}}]}}"#)
     };
-    let unescaped = policy_for(&as_typed(request.sent_path));
-    let ascii = with_ascii_only(&unescaped);
-    let mut policies = vec![policy_for(request.sent_path), unescaped, ascii];
+    let typed = policy_for(&as_typed(request.sent_path));
+    let typed_in_ascii = with_ascii_only(&typed);
+    let mut policies = vec![policy_for(request.sent_path), typed, typed_in_ascii];
     policies.dedup();
     policies
 }
@@ -112,12 +115,13 @@ pub(super) fn as_typed(url: &str) -> String {
     let mut protected = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let byte = part.get(..2).map(|digits| u8::from_str_radix(digits, 16));
-        let is_decoded = matches!(byte, Some(Ok(b' ' | 0x80..)));
-        protected += if is_decoded { "%" } else { "%25" };
+        let should_decode = matches!(byte, Some(Ok(b' ' | 0x80..)));
+        protected += if should_decode { "%" } else { "%25" };
         protected += part;
     }
     match percent_decode_str(&protected).decode_utf8() {
         Ok(typed) => typed.into_owned(),
+        // Nobody has typed bytes that are not UTF-8.
         Err(_) => url.to_owned(),
     }
 }

@@ -14,17 +14,21 @@ use crate::guards::canonical::split_query;
 
 /// Returns whether `resource` covers the URL of `request`.
 pub(super) fn covers(resource: &str, request: &SignedRequest<'_>) -> bool {
+    let has_escaped_separator = resource.contains("\\?");
     let (location, query) = match resource.split_once("\\?") {
         Some((location, query)) => (location, Some(query)),
         None => split_query(resource),
     };
     let (scheme, rest) = match location.split_once("://") {
+        // A `://` after a slash is part of the path.
         Some((scheme, rest)) if !scheme.contains('/') => (scheme, rest),
+        // Only a resource that begins with `*` may leave out the scheme.
         Some(_) | None if location.starts_with('*') => ("*", location),
         Some(_) | None => return false,
     };
     let (host, path) = match rest.find('/') {
         Some(start) => rest.split_at(start),
+        // A `*` at the end of the host covers all paths too.
         None if rest.ends_with('*') => (rest, "*"),
         None => (rest, "/"),
     };
@@ -34,11 +38,12 @@ pub(super) fn covers(resource: &str, request: &SignedRequest<'_>) -> bool {
     let covers_query = match query {
         // Without the separator `\?`, a question mark in the query is no wildcard. So it is escaped
         // on both sides.
-        Some(query) if !resource.contains("\\?") => {
+        Some(query) if !has_escaped_separator => {
             let escape = |text: &str| text.replace('?', "%3F");
             matches(&escape(&as_typed(query)), &escape(&asked_query))
         }
         Some(query) => matches(&as_typed(query), &asked_query),
+        // A resource without a query covers one only through a `*` at its end.
         None => path.ends_with('*') || asked_query.is_empty(),
     };
     matches(&scheme.to_ascii_lowercase(), request.scheme)
@@ -63,13 +68,14 @@ fn decode(path: &str) -> String {
     result
 }
 
-/// Decodes the text between the wildcards of a pattern.
+/// Applies [`decode`] to the text between the wildcards of a pattern, and keeps the wildcards.
 fn decode_pattern(pattern: &str) -> String {
     let mut decoded = String::new();
     for part in pattern.split_inclusive(['*', '?']) {
         let text = part.trim_end_matches(['*', '?']);
+        let wildcard = part.strip_prefix(text).unwrap_or_default();
         decoded += &decode(text);
-        decoded += part.strip_prefix(text).unwrap_or_default();
+        decoded += wildcard;
     }
     decoded
 }
