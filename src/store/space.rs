@@ -231,6 +231,7 @@ impl Booking {
         let mut booking = Self::new(shared);
         booking.is_restoring =
             has_hold && reading(|| shared.view()?.is_in_trash(block)) == Ok(true);
+        // Bytes that replace a trashed copy on a disk count only once against the storage limit.
         booking.is_duplicate = booking.is_restoring
             && reading(|| shared.view()?.is_trashed_on_disk(block)) == Ok(true);
         booking
@@ -245,8 +246,9 @@ impl Booking {
         let mut more = Self::new(shared);
         more.is_restoring = self.is_restoring;
         more.is_duplicate = self.is_duplicate;
-        // The bytes are counted only if something has to make room for them: a limit, the trash, or
-        // a trim, which gives back the room of the small blocks that have left the trash.
+        // The bytes are counted only if something may have to make room for them: the cache under a
+        // storage limit, the trash, or a trim of the database. Otherwise the write itself finds out
+        // whether the disk has room.
         let has_trash = !shared.usage.lock().trash.is_empty();
         if shared.options.space.is_some() || has_trash || shared.expects_trim() {
             let mut booked = shared.space.booked.lock();
@@ -260,6 +262,7 @@ impl Booking {
             }
         }
         shared.make_room().await?;
+        // Held entries of the trash do not give way to a restore, so room may still be short.
         if self.is_restoring && !shared.shortages(Need::Restores).is_empty() {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -385,13 +388,14 @@ impl Store {
     pub fn may_cache(&self, size: u64) -> bool {
         let needed = size.saturating_mul(2);
         let trashed = self.shared.local_bytes().trashed;
-        // Cache must not push out the trash, not even together with the fetches that are under way.
-        let taken = if trashed > 0 {
+        // The cache must not push out the trash. So if there is any, the cache can use neither its
+        // room, nor that of the uploads and fetches that are under way.
+        let unavailable = if trashed > 0 {
             trashed + self.shared.space.booked.lock().bytes
         } else {
             0
         };
-        if needed.saturating_add(taken) >= self.shared.space().room {
+        if needed.saturating_add(unavailable) >= self.shared.space().room {
             return false;
         }
         self.shared
@@ -510,7 +514,8 @@ impl Shared {
         }
     }
 
-    /// Returns how many bytes of blocks this node's own disks can hold.
+    /// Returns how many bytes of blocks this node's own disks can hold: the kept ones plus the free
+    /// room, but no more than the storage limit.
     pub(crate) fn local_space(&self) -> u64 {
         let kept = self.local_bytes().kept;
         let possible = kept + self.capacity(kept).free;

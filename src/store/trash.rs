@@ -111,7 +111,8 @@ impl TrashUsage {
         self.queues.is_empty()
     }
 
-    /// Notes that an entry of `owner` with that `time` has had to leave early.
+    /// Notes that an entry of `owner` was removed before its period had ended. `time` is the
+    /// entry's own time. Only the latest such time of each owner is kept.
     pub(crate) fn on_pushed_out(&mut self, owner: Option<OwnerId>, time: WallTime) {
         match self
             .pushed_out
@@ -123,13 +124,13 @@ impl TrashUsage {
         }
     }
 
-    /// Returns the latest time of an entry that has had to leave early, among the entries of
-    /// `owner` and of common blobs.
+    /// Returns the time of the newest entry that was removed before its period had ended, among the
+    /// entries of `owner` and of common blobs.
     fn last_pushed_out(&self, owner: OwnerId) -> Option<WallTime> {
         let times = self
             .pushed_out
             .iter()
-            .filter(|(other, _)| other.is_none_or(|other| other == owner));
+            .filter(|(other, _)| other.is_none() || *other == Some(owner));
         times.map(|(_, time)| *time).max()
     }
 
@@ -214,6 +215,7 @@ impl Store {
                 answer.next = next;
                 answer.pushed_out = shared.usage.lock().trash.last_pushed_out(owner);
             }
+            // Say which pieces this node has of each block.
             TrashRequest::Pieces(blocks) => {
                 for block in blocks.into_iter().take(MAX_COUNTED) {
                     let inventory = self.inventory(block)?;

@@ -42,17 +42,20 @@ impl Shared {
         if self.usage.lock().trash.is_empty() {
             return shortages;
         }
+        // `duplicates` are the reserved bytes of restores that will replace the same bytes in the
+        // trash.
         let (booked, duplicates) = match (need, &*self.space.booked.lock()) {
             (Need::Writes, booked) => (booked.bytes - booked.restoring, 0),
             (Need::Margin | Need::Restores, booked) => (booked.bytes, booked.duplicates),
         };
-        let divisor = if need == Need::Margin {
+        let margin_divisor = if need == Need::Margin {
             1
         } else {
             URGENT_DIVISOR
         };
 
-        // The storage limit.
+        // The storage limit. Here and for files, a shortage is capped at the trashed bytes, because
+        // the trash cannot free more.
         if let Some(limit) = self.options.space {
             let local = self.local_bytes();
             let excess = (local.kept + local.trashed + booked - duplicates).saturating_sub(limit);
@@ -61,14 +64,16 @@ impl Shared {
         // The data folder. With further disks, the reserved bytes go to those instead.
         if let Ok(disk) = self.file_system() {
             let unavailable = disk.unavailable_to_blocks();
+            // A small disk has a smaller margin.
             let margin = CACHE_MARGIN.min(disk.size.saturating_sub(unavailable) / 8);
             let booked_here = if self.disks.has_further() { 0 } else { booked };
             let needed = unavailable.saturating_add(booked_here);
             let free = disk.free + self.evictable_in_folder();
-            // The pages of removed rows are reused, or are about to go back to the file system.
+            // The database's free pages count as room, because new rows reuse them, or else a trim
+            // gives them back to the file system.
             let free_pages = self.freed.load(Ordering::Relaxed);
             let lacking = needed
-                .saturating_add(margin / divisor)
+                .saturating_add(margin / margin_divisor)
                 .saturating_sub(free + free_pages);
             shortages.insert(Place::Folder, lacking);
 
@@ -82,9 +87,9 @@ impl Shared {
             );
         }
         // The further disks. Any of them may get all reserved bytes.
-        for (disk, usage, _) in self.writable_disks() {
+        for (disk, usage, _room_now) in self.writable_disks() {
             let room = disk.room_soon(usage);
-            let needed = cache_margin(usage, room) / divisor + booked;
+            let needed = cache_margin(usage, room) / margin_divisor + booked;
             let lacking = needed.saturating_sub(room + usage.cached_bytes);
             shortages.insert(Place::Files(disk.id), lacking.min(usage.trashed_bytes));
         }

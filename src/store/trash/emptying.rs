@@ -42,19 +42,23 @@ struct KnownEmptying {
 }
 
 impl KnownEmptyings {
-    /// Reads the list of a store that has just been opened. A crash may have cut a sweep short, so
-    /// that is repeated.
+    /// Reads the known emptyings of a store that has just been opened. Also schedules a sweep for
+    /// them, because a crash may have cut the last one short.
     pub(super) fn load(view: &View) -> Result<Self, Error> {
         let known = Self::default();
         *known.list.write() = view.meta(tables::EMPTYINGS)?.unwrap_or_default();
-        known.begin_sweep();
+        known.schedule_sweep();
         Ok(known)
     }
 
     /// Returns whether any known emptying gives up this entry, which has the number `serial`.
     pub(crate) fn covers(&self, entry: &TrashEntry, serial: u64) -> bool {
         self.list.read().iter().any(|known| {
+            // While the time of learning is unknown, it counts as 0, which covers the fewest
+            // entries.
             let learned = known.learned.unwrap_or_default();
+            // The entry was here before the node learned of the emptying, or its dates show that it
+            // may have been in the trash when the emptying was ordered.
             let precedes_emptying =
                 serial < known.serial || known.emptying.may_follow(entry, learned);
             precedes_emptying
@@ -64,11 +68,14 @@ impl KnownEmptyings {
     }
 
     /// Notes that all queues that an emptying concerns must be swept from their beginning.
-    fn begin_sweep(&self) {
+    fn schedule_sweep(&self) {
         for known in self.list.read().iter() {
             for &owner in &known.owners {
-                let queues = [true, false].map(|is_listed| (TrashQueue { is_listed, owner }, 0));
-                self.unswept.lock().extend(queues);
+                let first_serial = 0;
+                let mut unswept = self.unswept.lock();
+                for is_listed in [true, false] {
+                    unswept.insert(TrashQueue { is_listed, owner }, first_serial);
+                }
             }
         }
     }
@@ -83,6 +90,7 @@ impl Store {
         let before = known.list.read().clone();
 
         let usage = self.usage();
+        // These owners may have entries here, now or later.
         let mut all_owners = BTreeSet::from([OwnerId::FOUNDER, self.identity().owner()]);
         all_owners.extend(usage.published.keys());
         all_owners.extend(
@@ -97,6 +105,7 @@ impl Store {
         for owner in all_owners {
             let record = self.blob(Emptyings::blob(owner))?.unwrap_or_default();
             for emptying in Emptyings::of(&record).0 {
+                // The emptying may also end the entries of common blobs.
                 let owners = self.shared.trash_owners_for(owner);
                 // An emptying that was known before keeps the moment at which it was learned.
                 let earlier = before
@@ -117,7 +126,7 @@ impl Store {
         }
 
         known.list.write().clone_from(&list);
-        known.begin_sweep();
+        known.schedule_sweep();
         self.put_meta(tables::EMPTYINGS, &list).await
     }
 
@@ -131,6 +140,7 @@ impl Store {
             let first_held = self.shared.trash.holds.lock().backup_since(queue.owner);
             let end = first_held.unwrap_or(u64::MAX);
             let resume_at = match self.sweep_queue(queue, first, end).await {
+                // Without a backup, this is `None`, and the queue is finished.
                 Ok(()) => first_held,
                 Err(error) => {
                     result = Err(error);
@@ -152,7 +162,8 @@ impl Store {
         mut first: u64,
         end: u64,
     ) -> Result<(), StoreError> {
-        // A commit that began before the emptying was known may still add an entry.
+        // A commit that began before the emptying was known may still add an entry. Wait for it, so
+        // that the search sees that entry.
         self.await_commit().await?;
         while first < end {
             let search = self
@@ -169,8 +180,9 @@ impl Store {
 }
 
 impl Shared {
-    /// Finds a batch of the entries that [`Store::sweep_queue`] removes. Also returns the number at
-    /// which the search continues.
+    /// Returns the keys of at most [`AT_ONCE`] entries of `queue` that an emptying covers, among
+    /// those with numbers in `first..end`. Also returns the number at which the search continues,
+    /// which is at least `end` if none are left.
     fn emptied_entries(
         &self,
         queue: TrashQueue,

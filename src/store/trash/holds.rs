@@ -66,6 +66,8 @@ impl Holds {
             .any(|active| match &active.hold {
                 TrashHold::Backup => row.serial >= active.first_serial,
                 TrashHold::Restore { path, since } => {
+                    // An entry that a catch-up has dropped has no time of removal, so the restore
+                    // may need it.
                     let is_recent = entry.removed.is_none_or(|removed| removed >= *since);
                     row.is_listed && is_recent && path.contains(&entry.name())
                 }
@@ -114,8 +116,8 @@ impl Shared {
             until: self.trash.clock() + LIFETIME,
         };
         self.trash.holds.lock().insert(owner, id, active)?;
-        // An error is ignored: a store that cannot commit deletes nothing either, and can still be
-        // backed up.
+        // An error is ignored. A store that cannot commit removes no entries, so the hold is safe,
+        // and a backup of such a store must still be possible.
         self.queue.ask(Request::Commit).await.ok();
         Ok(())
     }

@@ -57,7 +57,8 @@ impl Store {
     }
 
     /// Notes that a peer is going to ask for a block. The block stays for that even if its version
-    /// is overwritten, unless the node needs the room.
+    /// is overwritten, unless the node needs the room. If too many blocks are being read, no
+    /// further one is noted.
     pub fn on_announced_read(&self, hash: ContentHash) {
         let clock = self.shared.trash.clock();
         let mut readers = self.shared.trash.readers.lock();

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use gossip_cdn_protocol::StoreError;
+use gossip_cdn_protocol::{ContentHash, StoreError};
 use redb::Error;
 
 use super::rows::{EntryKey, EntryRow};
@@ -41,6 +41,8 @@ impl Shared {
             return Ok(());
         }
         let mut cursors = self.trash.cursors.lock().await;
+        // The first pass spares held entries. The second takes them too, but only as many as
+        // ordinary writes need.
         for need in [Need::Margin, Need::Writes] {
             for place in self.shortages(need).into_keys() {
                 self.relieve_shortage(need, place, cursors.entry((need, place)).or_default())
@@ -58,7 +60,8 @@ impl Shared {
         place: Place,
         cursor: &mut Cursor,
     ) -> Result<(), StoreError> {
-        // An entry that was passed may have become useful, for example because its hold has ended.
+        // From time to time, the search begins again with the oldest entries. One that it has
+        // skipped may be removable now, for example because its hold has ended.
         let clock = self.trash.clock();
         let mut has_restarted = clock >= cursor.began + RESTART_INTERVAL;
         if has_restarted {
@@ -81,7 +84,11 @@ impl Shared {
 
             // The search has reached the end. If a write is about to fail, and not just a margin is
             // short, it begins once more with the oldest entries.
-            if has_restarted || self.shortages(Need::Restores).is_empty() {
+            if has_restarted {
+                break;
+            }
+            let is_only_margin_short = self.shortages(Need::Restores).is_empty();
+            if is_only_margin_short {
                 break;
             }
             has_restarted = true;
@@ -90,8 +97,9 @@ impl Shared {
         Ok(())
     }
 
-    /// Chooses entries that free about so many `bytes` at `place`. `next` has the number of the
-    /// first entry to consider in each queue, and is advanced.
+    /// Chooses at most [`AT_ONCE`] entries whose removal frees about so many `bytes` at `place`.
+    /// `next` has the number of the first entry to consider in each queue, and is advanced past the
+    /// entries that were considered.
     fn entries_in_the_way(
         &self,
         need: Need,
@@ -117,7 +125,9 @@ impl Shared {
             && let Some((_, (row, mut rest))) = heads.pop_first()
         {
             next.insert(row.queue(), row.serial + 1);
-            // A hold spares its entries, unless an ordinary write would fail.
+            // A hold spares its entries, unless an ordinary write would fail. An entry whose
+            // successor has not arrived is always spared, because it may be all that is left of its
+            // file.
             let is_held = need != Need::Writes && self.trash.holds.lock().covers(&row);
             if !is_held && !view.awaits_successor(&self.hasher, &row.entry)? {
                 let freed = self.freed_by(&view, &row, place)?;
@@ -136,27 +146,33 @@ impl Shared {
     /// Returns how many bytes at `place` the removal of an entry frees, once the other entries with
     /// the same blocks are gone too.
     pub(super) fn freed_by(&self, view: &View, row: &EntryRow, place: Place) -> Result<u64, Error> {
+        // The entry's own rows are in the database, and so in the data folder.
         let mut freed = if place == Place::Folder {
             row.metadata
         } else {
             0
         };
         for block in row.blocks() {
+            // A block that is in use is not deleted, even if its entry is removed.
             if self.guards.protects(block) {
                 continue;
             }
-            for piece in view.possible_pieces(block)?.into_values() {
-                let Some(trashed) = view.get(tables::TRASHED, &piece.0)? else {
+            for ContentHash(piece_hash) in view.possible_pieces(block)?.into_values() {
+                // A piece that is not marked as trashed is absent, cache, or needed by something
+                // else.
+                let Some(trashed) = view.get(tables::TRASHED, &piece_hash)? else {
                     continue;
                 };
                 let (size, disk, _is_shard) = trashed.value();
+                // A piece without a disk is in the remote tier, and frees nothing here.
                 let Some(disk) = disk.map(DiskId) else {
                     continue;
                 };
+                let has_file = size > INLINE_MAX as u64;
                 let is_there = match place {
                     Place::Anywhere => true,
                     Place::Folder => disk == DiskId::FOLDER,
-                    Place::Files(short_disk) => disk == short_disk && size > INLINE_MAX as u64,
+                    Place::Files(short_disk) => disk == short_disk && has_file,
                 };
                 if is_there {
                     freed += size;

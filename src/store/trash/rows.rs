@@ -118,7 +118,8 @@ fn owner_bytes(owner: Option<OwnerId>) -> [u8; 5] {
     tables::join(&[owner.is_some().into()], &number.to_be_bytes())
 }
 
-/// Encodes a name, so that the bytes have the order of the names. No key contains a zero byte.
+/// Encodes a name as bytes that sort by bucket, then by key, and then by version. Zero bytes can
+/// separate these parts, because no key contains one.
 fn name_bytes(name: &EntryName) -> Vec<u8> {
     let id = name.id.0;
     let mut bytes = format!("{}\0{}\0", name.bucket, name.key).into_bytes();
@@ -140,6 +141,7 @@ pub(crate) fn name_key(blob: BlobId, version: &Version) -> Vec<u8> {
 fn name_prefixes(path: &TrashPath) -> Vec<String> {
     match path {
         TrashPath::Everything => vec![String::new()],
+        // The name of a blob has an empty bucket, and its GUID in place of the key.
         TrashPath::Blobs => vec!["\0".to_owned()],
         TrashPath::Blob(blob) => vec![format!("\0{blob}\0")],
         TrashPath::Objects { bucket, path } if path.is_empty() || path.ends_with('/') => {
@@ -197,6 +199,7 @@ impl View {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for prefix in name_prefixes(path) {
+            // Begin at the prefix or at `from`, whichever comes later.
             let start = prefix.as_bytes().max(&from);
             for row in self.range(tables::TRASH_NAMES, start..)? {
                 let (name, key) = row?;
@@ -246,9 +249,11 @@ impl View {
         Ok(false)
     }
 
-    /// Returns the *weight* of a version: the size of its `metadata`, plus that of its blocks which
-    /// no entry has yet. It does not depend on which pieces are here, so all nodes keep about the
-    /// same entries.
+    /// Returns the *weight* of a version: `metadata`, which is the size of its entry, plus the
+    /// sizes of those of its blocks that are not in the trash yet.
+    ///
+    /// The weight does not depend on which pieces this node stores. So all nodes that remove
+    /// entries by weight keep about the same ones.
     pub(crate) fn weight_of(&self, version: &Version, metadata: u64) -> Result<u64, Error> {
         let mut weight = metadata;
         for Block { hash, size } in BTreeSet::from_iter(version.content.blocks()) {
@@ -259,19 +264,19 @@ impl View {
         Ok(weight)
     }
 
-    /// Returns whether the entry's record still retains its blocks, because those of the version
-    /// that has overwritten it have not arrived. If they never do, the entry is all that is left of
-    /// the file.
+    /// Returns whether the bytes of the version that has overwritten `entry` have yet to arrive.
+    /// The record shows that by retaining a block of the entry. If those bytes never arrive, the
+    /// entry is all that is left of the file.
     pub(crate) fn awaits_successor(
         &self,
         hasher: &ItemHasher,
         entry: &TrashEntry,
     ) -> Result<bool, Error> {
-        let record = tables::key_bytes(hasher.key(entry.blob));
+        let record_key = tables::key_bytes(hasher.key(entry.blob));
         for block in entry.version.content.blocks() {
             if self.has(
                 tables::RETAINED_VERSIONS,
-                &retained::key_of(&record, block.hash),
+                &retained::key_of(&record_key, block.hash),
             )? {
                 return Ok(true);
             }

@@ -43,6 +43,7 @@ pub(crate) struct Credits {
 impl Default for Credits {
     fn default() -> Self {
         Self {
+            // Nothing exceeds the share until it has been measured.
             share: u64::MAX.into(),
             weights: Mutex::default(),
             earned: Notify::new(),
@@ -65,12 +66,14 @@ impl Credits {
         if !queue.is_listed {
             return self.excess(usage);
         }
-        // Pieces can be shared, so a queue's bytes are estimated from its weight.
+        // Queues can share pieces, so no queue has an exact size. Its part of the total weight
+        // serves as its part of the bytes.
         let mut own_weight = 0;
         let mut total_weight = 0;
         let mut owners = 0;
         for &(other, weight) in &usage.queues {
             total_weight += u128::from(weight);
+            // Each owner has at most one listed queue.
             owners += u64::from(other.is_listed);
             if other == queue {
                 own_weight = u128::from(weight);
@@ -123,9 +126,10 @@ impl Shared {
     /// Removes the oldest entries while the trash exceeds its share, as far as the credits allow.
     pub(super) async fn keep_within_share(self: &Arc<Self>) -> Result<(), StoreError> {
         let mut queues = self.usage.lock().trash.queues.clone();
-        // This puts the hidden queues first.
+        // Queues sort by `is_listed`, so this puts the hidden ones first.
         queues.sort_unstable();
         for (queue, _) in queues {
+            // An owner with a hold loses no entries. A hold may also begin between two batches.
             while !self.trash.holds.lock().has_any(queue.owner) {
                 let excess = self
                     .trash
@@ -136,6 +140,7 @@ impl Shared {
                 }
                 let search = self.run_reading(move |shared| shared.surplus_entries(queue, excess));
                 let keys = search.await?;
+                // A short batch means that the excess, the credit or the queue has run out.
                 let is_last_batch = keys.len() < AT_ONCE;
                 if !keys.is_empty() {
                     self.remove_entries(keys).await?;
@@ -154,7 +159,8 @@ impl Shared {
     fn surplus_entries(&self, queue: TrashQueue, mut excess: u64) -> Result<Vec<EntryKey>, Error> {
         let view = self.view()?;
         let mut keys = Vec::new();
-        for row in view.queue_entries(queue, 0)? {
+        let first_serial = 0;
+        for row in view.queue_entries(queue, first_serial)? {
             let row = row?;
             if excess == 0 || keys.len() == AT_ONCE {
                 break;
@@ -162,7 +168,8 @@ impl Shared {
             if self.is_still_needed(&view, &row)? {
                 continue;
             }
-            if queue.is_listed && !self.trash.credits.spend(queue.owner, cost_of(&view, &row)?) {
+            let credits = &self.trash.credits;
+            if queue.is_listed && !credits.spend(queue.owner, removal_cost(&view, &row)?) {
                 break;
             }
             let freed = row.metadata + self.freed_by(&view, &row, Place::Anywhere)?;
@@ -173,12 +180,14 @@ impl Shared {
     }
 }
 
-/// Returns the credit that the removal of an entry takes. The blocks of a file that was moved or
-/// restored stay, and so cost nothing.
-fn cost_of(view: &View, row: &EntryRow) -> Result<u64, Error> {
+/// Returns how much credit it costs to remove an entry: the size of its metadata and its blocks.
+/// Blocks that a live file has too, as after a move or a restore, are not freed, and so cost
+/// nothing.
+fn removal_cost(view: &View, row: &EntryRow) -> Result<u64, Error> {
     let mut cost = row.metadata;
     for block in row.entry.version.content.blocks() {
-        if !view.is_in_a_file(block.hash, None)? {
+        let except = None;
+        if !view.is_in_a_file(block.hash, except)? {
             cost += block.size;
         }
     }

@@ -25,8 +25,8 @@ const SAVE_INTERVAL: u64 = 600;
 const LONGEST_STEP: u64 = 60;
 
 impl Store {
-    /// Looks after the trash. `network_time` returns the network's time, or `None` while that is in
-    /// doubt. Runs until its runtime ends.
+    /// Tidies the trash about once a second, until the runtime ends. `network_time` returns the
+    /// network's time, or `None` while that is in doubt.
     pub async fn watch_trash(self, network_time: impl Fn() -> Option<WallTime>) {
         let began = Instant::now();
         let mut counted = 0;
@@ -37,6 +37,7 @@ impl Store {
             if let Err(error) = self.tidy_trash(step, network_time()).await {
                 tracing::debug!(%error, "cannot remove files from the trash; trying again later");
             }
+            // An upload that earns credit for removing entries cuts the pause short.
             let credit = self.shared.trash.credits.earned.notified();
             if timeout(LONGEST_PAUSE, credit).await.is_ok() {
                 sleep(SHORTEST_PAUSE).await;
@@ -66,7 +67,8 @@ impl Store {
         self.remove_expired().await?;
         shared.keep_within_share().await?;
         shared.make_room_in_trash().await?;
-        if clock >= shared.usage.lock().trash.clock + SAVE_INTERVAL {
+        let stored_clock = shared.usage.lock().trash.clock;
+        if clock >= stored_clock + SAVE_INTERVAL {
             // Removing no entries only stores the running time.
             shared.remove_entries(Vec::new()).await?;
         }
@@ -103,7 +105,8 @@ impl Shared {
     /// entries have expired and are no longer needed.
     fn expired_entries(&self, start: Bound<[u8; 22]>) -> Result<Vec<[u8; 22]>, Error> {
         let mut expired = Vec::new();
-        // A long backup may hold very many expired entries, which need not be read at each turn.
+        // If every owner has a hold, nothing can be removed. Returning early saves reading the many
+        // expired entries that pile up during a long backup.
         let queues = self.usage.lock().trash.queues.clone();
         let are_all_held = queues
             .iter()
@@ -113,6 +116,7 @@ impl Shared {
         }
 
         let view = self.view()?;
+        // A key begins with the time of expiry, so this is the greatest one that has expired.
         let last = tables::join(&self.trash.clock().to_be_bytes(), &[u8::MAX; 14]);
         for row in view.range(
             tables::TRASH_EXPIRIES,

@@ -28,7 +28,7 @@ impl Batch<'_> {
             KeepingChange::Defer => {
                 if self.has_piece(hash)? {
                     self.rows.insert(tables::DEFERRED, &hash.0, ());
-                    self.take_out_of_trash(hash)?;
+                    self.unmark_trashed_pieces(hash)?;
                 }
             }
             KeepingChange::Collect => {

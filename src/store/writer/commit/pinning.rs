@@ -29,7 +29,7 @@ impl Batch<'_> {
                     (log.as_bytes(), period),
                 );
                 self.unmark_cache(hash)?;
-                self.take_out_of_trash(hash)?;
+                self.unmark_trashed_pieces(hash)?;
             }
             PinChange::Remove(hash, request) => {
                 self.rows

@@ -77,7 +77,7 @@ impl Batch<'_> {
                 self.rows.remove(tables::UNREFERENCED, &hash.0);
             }
             self.guards.on_referenced(hash);
-            self.take_out_of_trash(hash)?;
+            self.unmark_trashed_pieces(hash)?;
         }
         if !self.is_here(hash)? && !self.rows.has(tables::MISSING, &hash.0)? {
             self.rows.insert(tables::MISSING, &hash.0, (size, key));
@@ -186,6 +186,8 @@ impl Batch<'_> {
     /// Returns everything that protects a block from garbage collection, apart from the trash.
     pub(super) fn references(&self, hash: ContentHash) -> Result<References, Error> {
         let mut references = self.rows.references(hash)?;
+        // The file of a shard counts as pinned, because it stays for as long as it is listed as
+        // one.
         references.is_pinned |= self.block_of_shard(hash)?.is_some();
         references.is_in_use = self.guards.is_guarded(hash);
         Ok(references)

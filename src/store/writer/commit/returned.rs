@@ -29,6 +29,8 @@ impl Batch<'_> {
             }
         }
 
+        // A node that joins a new log leaves its present one, and is about to lose that log's
+        // floors.
         let leaves_log = persist
             .log
             .iter()
@@ -41,6 +43,7 @@ impl Batch<'_> {
 
     /// Adds the present floors to the former ones, if this node has all versions of its log.
     fn keep_former_floors(&mut self) -> Result<(), Error> {
+        // `self.log` is set only if this batch has changed the log.
         let is_complete = match &self.log {
             Some(log) => log.is_complete(),
             None => LogUpdate::current(&self.rows)?.is_complete(),
@@ -51,8 +54,10 @@ impl Batch<'_> {
         }
 
         let mut former: Floors = self.rows.meta(tables::FORMER_FLOORS)?.unwrap_or_default();
+        // Former floors decide nothing, so the slot that has decided them does not matter.
+        let slot = 0;
         for (log, stamp) in floors.stamps {
-            former.raise(0, Floor { log, stamp });
+            former.raise(slot, Floor { log, stamp });
         }
         former.doubted = former.doubted.max(floors.doubted);
         self.set_meta_json(tables::FORMER_FLOORS, &former)
@@ -69,7 +74,8 @@ impl Batch<'_> {
         }
         let old = self.rows.record(change.key)?.unwrap_or_default();
         let key = tables::key_bytes(change.key);
-        if !old.covers(winner) && !self.rows.has(tables::RETURNED, &key)? {
+        let was_lacking = !old.covers(winner);
+        if was_lacking && !self.rows.has(tables::RETURNED, &key)? {
             self.rows.insert(tables::RETURNED, &key, ());
             self.outcome.usage.returned += 1;
         }

@@ -43,8 +43,8 @@ pub(super) struct Removed {
 }
 
 impl Batch<'_> {
-    /// Notes that the record `blob` has changed from `old` to `new`. Returns the versions that it
-    /// has lost, for [`Self::put_in_trash`].
+    /// Updates the trash for the versions that the record `blob` has gained from `old` to `new`.
+    /// Returns the versions that it has lost, for [`Self::put_in_trash`].
     pub(super) fn on_record_replaced(
         &mut self,
         blob: BlobId,
@@ -72,12 +72,14 @@ impl Batch<'_> {
             let entry = TrashEntry {
                 blob,
                 version: version.clone(),
+                // This is `None` if a catch-up has dropped the version without a successor.
                 removed: successors.map(write_time).min(),
                 was_public: self.is_public(blob, old)?,
             };
             removed.push(Removed {
                 entry,
                 period: self.period_of(blob, version)?,
+                // After a delete, the record has no payload.
                 is_overwritten: new.payloads().next().is_some(),
             });
         }
@@ -95,9 +97,11 @@ impl Batch<'_> {
         old: &Record,
         version: &Version,
     ) -> Result<(), Error> {
+        // There is no entry to end, and none to spend credit on.
         if self.outcome.usage.trash.is_empty() {
             return Ok(());
         }
+        // A version that continues an upload has a later stamp than that upload.
         let is_new_upload = version.written() == version.stamp;
         if !is_new_upload {
             if let Some(row) = self.rows.entry_of(blob, version)? {
@@ -108,6 +112,7 @@ impl Batch<'_> {
 
         let period = self.period_of(blob, version)?;
         let has_trash = period.is_some_and(|period| period > TrashPeriod::OFF);
+        // During a hold, uploads must push out no entries, and so earn no credit.
         if has_trash && !self.trash.holds.lock().has_any(blob.owner()) {
             let weight = metadata_size(version) + self.new_bytes(blob, old, version)?;
             let uploaded = self.outcome.uploaded.entry(blob.owner()).or_default();
@@ -144,10 +149,13 @@ impl Batch<'_> {
         } = removed;
         for blob in self.other_records_of(&entry)? {
             let record = self.record_of(blob)?;
+            // The upload has only moved, into the archive or out of it.
             if TrashId::of(&entry.version).is_in(&record) {
                 return Ok(());
             }
-            // A node that was away may hear of the destruction before the move into the archive.
+            // A node that was away may hear that the archived version was destroyed before it hears
+            // of the move into the archive. The upload was then lost at that destruction, which is
+            // later than the overwrite.
             if !entry.version.content.is_archived() {
                 entry.removed = entry.removed.max(record.winner().map(write_time));
             }
@@ -168,11 +176,13 @@ impl Batch<'_> {
         let earliest = if is_for_readers { clock + GRACE } else { 0 };
         let was_dropped_by_catch_up = entry.removed.is_none();
         let listed_until = match period {
+            // The version is no client's file.
             None => None,
             Some(_) if is_given_up => None,
             Some(period) if was_dropped_by_catch_up => {
                 Some(clock + period.seconds().max(DROPPED_FOR))
             }
+            // Even without a trash, a version is listed until its successor's bytes are here.
             Some(TrashPeriod::OFF) => {
                 let awaits_successor = self.rows.awaits_successor(self.hasher, &entry)?;
                 awaits_successor.then_some(earliest)
@@ -193,6 +203,7 @@ impl Batch<'_> {
         blob: BlobId,
         version: &Version,
     ) -> Result<(), Error> {
+        // An entry that expires at 0 has no period of its own, and ends once nothing needs it.
         if let Some(row) = self.rows.entry_of(blob, version)?
             && row.expires == 0
             && !self.trash.holds.lock().has_any(blob.owner())
@@ -221,6 +232,7 @@ impl Batch<'_> {
             BlobId::of_key(owner, &object.bucket, &object.key),
             BlobId::of_archived(owner, &object.bucket, &object.key, object.version_id()),
         ];
+        // A version that has lost against a concurrent one may be archived under another GUID.
         records.extend(retention::archived_as_loser(entry.blob, &entry.version));
         records.retain(|blob| *blob != entry.blob);
         Ok(records)
@@ -239,13 +251,17 @@ impl Batch<'_> {
         };
 
         let config = self.bucket_config(owner, &object.bucket)?;
-        let has_trash = is_clients_file(&settings, &config, &object.bucket, &object.key);
-        Ok(has_trash.then_some(config.trash.unwrap_or(period)))
+        if !is_clients_file(&settings, &config, &object.bucket, &object.key) {
+            return Ok(None);
+        }
+        // The bucket's period overrides the owner's.
+        Ok(Some(config.trash.unwrap_or(period)))
     }
 
     /// Returns whether everybody may read all versions in the `record` of `blob`.
     fn is_public(&mut self, blob: BlobId, record: &Record) -> Result<bool, Error> {
         let (Some(owner), Some((bucket, _))) = (blob.owner(), record.place()) else {
+            // The record is in no bucket, so each version decides for itself.
             return Ok(record.payloads().all(Payload::is_public_blob));
         };
         let config = self.bucket_config(owner, bucket)?;
@@ -255,6 +271,7 @@ impl Batch<'_> {
 
     /// Returns the settings of a bucket, or the defaults if it has none.
     fn bucket_config(&mut self, owner: OwnerId, bucket: &str) -> Result<Rc<BucketConfig>, Error> {
+        // The settings are in the record with the empty key.
         let blob = BlobId::of_key(owner, bucket, "");
         if !self.settings.buckets.contains_key(&blob) {
             let settings = BucketSettings::of(&self.record_of(blob)?);

@@ -107,8 +107,9 @@ impl Batch<'_> {
                 self.rows
                     .insert(tables::TRASH_REFERENCES, &block.0, entries - 1);
             } else {
-                // This comes first, because it does nothing for a block without that row.
-                self.take_out_of_trash(block)?;
+                // This was the block's last entry. Its pieces are unmarked first, because
+                // `unmark_trashed_pieces` ignores a block that has no row in `TRASH_REFERENCES`.
+                self.unmark_trashed_pieces(block)?;
                 self.rows.remove(tables::TRASH_REFERENCES, &block.0);
                 self.candidates.insert(block);
             }
@@ -123,6 +124,7 @@ impl Batch<'_> {
             return Ok(());
         }
         for candidate in self.candidates.clone() {
+            // Entries name blocks, so a shard is judged by its block.
             let block = self.block_of_shard(candidate)?.unwrap_or(candidate);
             if !self.rows.is_in_trash(block)? {
                 continue;
@@ -131,6 +133,7 @@ impl Batch<'_> {
             if self.references(block)?.are_durable() {
                 continue;
             }
+            // Only the trash needs the block. So it is no garbage, and its damage needs no repair.
             if self.rows.has(tables::UNREFERENCED, &block.0)? {
                 self.rows.remove(tables::UNREFERENCED, &block.0);
             }
@@ -138,7 +141,8 @@ impl Batch<'_> {
                 self.forget_damage(block)?;
             }
             for (piece, hash) in self.pieces_of(block)? {
-                self.mark_trashed(hash, piece != Piece::Whole)?;
+                let is_shard = piece != Piece::Whole;
+                self.mark_trashed(hash, is_shard)?;
             }
         }
         Ok(())
@@ -146,7 +150,7 @@ impl Batch<'_> {
 
     /// Removes the mark "trashed" from all pieces of a block, so that they count as kept again. The
     /// block's entries stay.
-    pub(super) fn take_out_of_trash(&mut self, block: ContentHash) -> Result<(), Error> {
+    pub(super) fn unmark_trashed_pieces(&mut self, block: ContentHash) -> Result<(), Error> {
         if self.outcome.usage.trash.pieces > 0 && self.rows.is_in_trash(block)? {
             for (_, hash) in self.pieces_of(block)? {
                 self.unmark_trashed(hash)?;
@@ -160,12 +164,14 @@ impl Batch<'_> {
         if self.lists_shards() {
             Ok(Vec::from_iter(self.rows.possible_pieces(block)?))
         } else {
+            // A node without any shards saves the lookup.
             Ok(vec![(Piece::Whole, block)])
         }
     }
 
-    /// Marks a kept piece as trashed. It stays in the remote tier if it is there, but is no longer
-    /// sent there. Does nothing if the piece is absent, cache or trashed already.
+    /// Marks a kept piece as trashed, and counts it in the usage of the trash. A piece in the
+    /// remote tier stays there, and one on a disk is no longer due to be sent there. Does nothing
+    /// if the piece is absent, is only cached, or is trashed already.
     fn mark_trashed(&mut self, hash: ContentHash, is_shard: bool) -> Result<(), Error> {
         let Some(copy) = self.rows.copy(hash)? else {
             return Ok(());
@@ -176,6 +182,7 @@ impl Batch<'_> {
         let size = copy.size;
         let is_offloaded =
             self.outcome.usage.remote.is_some() && self.rows.has(tables::OFFLOADED, &hash.0)?;
+        // In the row, `None` in place of a disk stands for the remote tier.
         let disk = if is_offloaded {
             self.outcome.usage.trash.remote_bytes += size;
             None
@@ -193,7 +200,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Undoes [`Self::mark_trashed`], because the piece is needed again, moves or is gone.
+    /// Undoes [`Self::mark_trashed`], because the piece is needed again, moves or is gone. Does
+    /// nothing if the piece is not trashed.
     pub(super) fn unmark_trashed(&mut self, hash: ContentHash) -> Result<(), Error> {
         let usage = &mut self.outcome.usage.trash;
         if usage.pieces == 0 {
@@ -211,6 +219,7 @@ impl Batch<'_> {
                 usage.trashed_bytes = usage.trashed_bytes.saturating_sub(size)
             });
         } else {
+            // A piece without a disk is in the remote tier.
             usage.remote_bytes -= size;
         }
         self.rows.remove(tables::TRASHED, &hash.0);
