@@ -61,6 +61,7 @@ fn predecessor(view: &View, identity: &Identity) -> Result<Option<Member>, Error
 /// Lists the hash and the size of each block that this node stores, except those that only the
 /// trash has.
 fn stored_blocks(view: &View) -> Result<Vec<(ContentHash, u64)>, Error> {
+    // The hashes of the whole copies and the shards that only the trash needs.
     let mut trashed = BTreeSet::new();
     for block in blocks_only_in_trash(view)? {
         trashed.extend(view.possible_pieces(block)?.into_values());
@@ -69,7 +70,7 @@ fn stored_blocks(view: &View) -> Result<Vec<(ContentHash, u64)>, Error> {
     for row in view.range(tables::BLOCKS, ..)? {
         let (hash, size) = row?;
         let hash = ContentHash(*hash.value());
-        // A record may name the file of a trashed shard as a block of its own.
+        // A trashed shard is listed after all if a record names the same bytes as a block.
         if !trashed.contains(&hash) || view.references(hash)?.is_used_by_record {
             blocks.push((hash, size.value()));
         }
@@ -77,8 +78,8 @@ fn stored_blocks(view: &View) -> Result<Vec<(ContentHash, u64)>, Error> {
     Ok(blocks)
 }
 
-/// Lists the blocks to which nothing but the trash refers. A block that is also the file of a shard
-/// is left out.
+/// Lists the blocks to which nothing but the trash refers. A block whose bytes are also a shard of
+/// another block is left out, because that other block may need it.
 fn blocks_only_in_trash(view: &View) -> Result<Vec<ContentHash>, Error> {
     let mut blocks = Vec::new();
     for row in view.range(tables::TRASH_REFERENCES, ..)? {

@@ -252,18 +252,20 @@ impl Shared {
     /// not in `tried`. Without further disks, the only candidate is the data folder.
     fn choose_disk(&self, bytes: u64, tried: &[DiskId]) -> Option<Arc<Disk>> {
         if !self.disks.has_further() {
+            // The data folder is tried once. Its room is checked when the file is written.
             return tried.is_empty().then(|| Arc::clone(&self.folder.disk));
         }
 
         let mut responsive = Vec::new();
         let mut slow = Vec::new();
         for (disk, usage, room) in self.writable_disks() {
+            // Bytes that give way to a new file count as free.
             let free = room + usage.reclaimable();
             if free < bytes || tried.contains(&disk.id) {
                 continue;
             }
-            let size = room + usage.bytes + disk.unlisted();
-            let weight = weight(size, free, disk.backlog());
+            let capacity = room + usage.bytes + disk.unlisted();
+            let weight = weight(capacity, free, disk.backlog());
             if disk.is_slow() {
                 slow.push((disk, weight));
             } else {
@@ -333,6 +335,7 @@ fn draw<T>(candidates: Vec<(T, u64)>, lot: u64) -> Option<T> {
         .iter()
         .map(|(_, weight)| *weight)
         .fold(0, u64::saturating_add);
+    // Scale the lot from the range of `u64` to `0..total`.
     let point = (u128::from(lot) * u128::from(total)) >> u64::BITS;
 
     let mut end = 0;

@@ -280,10 +280,10 @@ impl RangeRequest {
                 Ok((decoder, stop))
             });
 
-            // Gather the next batch while this one is stored. `try_join` stops waiting for it as
-            // soon as `storing` fails, so an early end is passed as an error. After the last byte
-            // it does wait, because a connection can be used again only if its answer was read to
-            // the end.
+            // Gather the next batch while this one is stored. If the request fails or yields to a
+            // reader, the next batch is not needed. Both cases become errors, because `try_join`
+            // returns at the first error. `Stop::Done` does not: the answer must be read to its
+            // end, so that its connection can be used again.
             let storing = job.map(|joined| match joined {
                 Ok(Ok((_, Stop::Declined))) => Err(EarlyEnd::Yielded),
                 Ok(Ok(stored)) => Ok(stored),
@@ -291,11 +291,14 @@ impl RangeRequest {
                 Err(error) => Err(EarlyEnd::Failed(ReceiveError::Local(error.into()))),
             });
             match try_join(storing, self.next_batch(&mut chunks).map(Ok)).await {
-                Ok(((_, Stop::Done), _)) | Err(EarlyEnd::Yielded) => break,
-                Ok(((same_decoder, _), next_batch)) => {
+                Ok(((same_decoder, stop), next_batch)) => {
+                    if stop == Stop::Done {
+                        break;
+                    }
                     decoder = same_decoder;
                     batch = next_batch;
                 }
+                Err(EarlyEnd::Yielded) => break,
                 Err(EarlyEnd::Failed(error)) => return Err(error),
             }
         }
@@ -312,13 +315,15 @@ impl RangeRequest {
         let mut length = first.len();
         let mut batch = vec![first];
         while length < BATCH_BYTES && batch.len() < BATCH_CHUNKS {
-            // Readers must not wait for bytes that are here already.
+            // A reader gets the bytes only once they are written. So if there is one, take only the
+            // chunks that have arrived, and do not wait for a fuller batch.
             let next = if self.has_readers() {
                 chunks.next().now_or_never()
             } else {
                 timeout_at(deadline, chunks.next()).await.ok()
             };
-            let Some(Some(chunk)) = next else {
+            // Stop if no chunk has come in time, or if the stream has ended.
+            let Some(chunk) = next.flatten() else {
                 break;
             };
             length += chunk.len();
@@ -335,7 +340,9 @@ impl RangeRequest {
     /// threads may do so at once. Blocks the thread.
     pub fn receive_stripe(&self, stripe: Stripe) -> Result<(), ReceiveError> {
         let mut decoder = Decoder::new(self.arrival.hash, self.arrival.size, &stripe.range);
-        if self.store(&mut decoder, vec![stripe.encoded.into()])? == Stop::NeedsBytes {
+        let stop = self.store(&mut decoder, vec![stripe.encoded.into()])?;
+        // A stripe comes in one piece, so no further bytes will follow.
+        if stop == Stop::NeedsBytes {
             return Err(ReceiveError::Ended);
         }
         Ok(())
@@ -385,6 +392,7 @@ impl RangeRequest {
         let mut state = self.arrival.state();
         let before = state.progress.received();
         state.progress.insert(*start..start + length);
+        // Another transfer may have brought some of these bytes already.
         let new = state.progress.received() - before;
         drop(state);
 

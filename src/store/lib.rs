@@ -489,8 +489,9 @@ impl Store {
         health.has_disk_error() || health.has_mismatch()
     }
 
-    /// Returns the error that [`Self::open`] would have returned if it had met this failure of the
-    /// database itself. That error says whether the disk or the content is to blame.
+    /// Turns the `reason` for a failure of the running database into an [`OpenError`], as if
+    /// [`Self::open`] had met it. The error blames the disk if that has returned an error, and
+    /// otherwise the content of the database.
     pub fn open_error(&self, reason: String) -> OpenError {
         let dir = self.shared.folder.dir.clone();
         if self.shared.database.health.has_disk_error() {
@@ -803,7 +804,7 @@ impl Shared {
         // not be a replica of that block.
         for hash in persist.newly_pinned() {
             let waiting = self.guards.take_waiting(hash);
-            if let Some(bytes) = waiting.or_else(|| self.staged.small(hash)) {
+            if let Some(bytes) = waiting.or_else(|| self.staged.read_small(hash)) {
                 rows.push(BlockRow::small(self, hash, bytes));
             }
         }

@@ -241,8 +241,8 @@ impl gossip_cdn_protocol::Store for Store {
         })
     }
 
-    /// Returns this node's copy of a block. A copy whose damage has been reported does not count,
-    /// and one that only the trash needs is not kept.
+    /// Returns this node's copy of a block, or `None` if it has none or the copy was reported as
+    /// damaged. A copy that only the trash needs is returned with `is_kept` set to false.
     fn copy(&self, hash: ContentHash) -> Result<Option<LocalCopy>, StoreError> {
         if self.shared.damages.is_noted(hash) {
             return Ok(None);

@@ -103,8 +103,11 @@ impl View {
         Ok(shards)
     }
 
-    /// Returns which shard of which block a listed `file` is. Returns `None` if it is no shard, or
-    /// if the size of its block is unknown. That size may come from a record, and so be false.
+    /// Looks up which shard the stored block `file` is. Returns that shard, with the block and the
+    /// code to which it belongs. Returns `None` if `file` is no shard, or if the size of the
+    /// encoded block is unknown.
+    ///
+    /// Unless this node has a whole copy, that size is only what a record claims.
     pub(crate) fn shard_in_file(
         &self,
         file: ContentHash,
@@ -302,9 +305,11 @@ impl Store {
         Ok(true)
     }
 
-    /// Durably lists a stored file as one shard of `block`, which the node `witness` has computed
-    /// during an upload. `hashes` are those of all shards. Fails if another file is listed as that
-    /// shard, because more than one node may have checked that one.
+    /// Durably lists a stored file as that `shard` of `block`. `hashes` are those of the files of
+    /// all shards, which only the node `witness` has computed, during an upload.
+    ///
+    /// Fails if another file is listed as that shard already. That file is not replaced, because
+    /// several nodes may have confirmed it.
     pub(crate) async fn list_pushed_shard(
         &self,
         block: ContentHash,
@@ -326,6 +331,7 @@ impl Store {
         let commit = self.shared.queue.ask(|reply| Request::Shard(row, reply));
         commit.await?;
 
+        // The commit succeeds even if it has kept another file, so look at the result.
         let listed = reading(|| self.shared.view()?.listed_shards(block))?;
         if !listed.contains(&(shard, file)) {
             return Err(StoreError(format!(
@@ -399,7 +405,8 @@ fn row_from_label(
 /// Returns the block and the shard that the label in `file` names, or `None` if it has no label.
 /// Blocks the thread.
 fn find_label(file: &DiskFile) -> io::Result<Option<(ContentHash, Shard)>> {
-    // The label ends the bytes of a shard, which its Merkle tree may follow.
+    // The label is at the end of the shard's bytes, before the Merkle tree. If the file is whole,
+    // its length gives that place.
     let length = file.length()?;
     if let Some(size) = tree::size_in_file(length)
         && let Some(label) = search_label(file, size.saturating_sub(LABEL as u64)..size)?
@@ -407,7 +414,8 @@ fn find_label(file: &DiskFile) -> io::Result<Option<(ContentHash, Shard)>> {
         return Ok(Some(label));
     }
 
-    // The file may be cut off anywhere within its tree.
+    // Otherwise the file may be cut off within its tree, so search all places at which the tree may
+    // begin. The shard is no longer than the file, which limits the length of its tree.
     let longest_tree = tree::file_length(length) - length;
     let start = length.saturating_sub(longest_tree + LABEL as u64);
     search_label(file, start..length)
@@ -418,7 +426,8 @@ fn find_label(file: &DiskFile) -> io::Result<Option<(ContentHash, Shard)>> {
 fn search_label(file: &DiskFile, range: Range<u64>) -> io::Result<Option<(ContentHash, Shard)>> {
     let mut bytes = vec![0; usize::try_from(range.end - range.start).map_err(io::Error::other)?];
     file.read_exact_at(range.start, &mut bytes)?;
-    for (end, window) in (range.start + LABEL as u64..).zip(bytes.windows(LABEL)) {
+    for (index, window) in bytes.windows(LABEL).enumerate() {
+        let end = range.start + (index + LABEL) as u64;
         let Some((block, shard)) = striping::read_label(window) else {
             continue;
         };

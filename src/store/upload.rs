@@ -187,6 +187,8 @@ impl Upload {
         }
     }
 
+    /// Begins the upload of a whole copy or a shard of `block`. Its reservation counts as a restore
+    /// if that block is being restored from the trash.
     fn of_piece(shared: &Arc<Shared>, block: ContentHash, staging: Staging) -> Self {
         Self {
             booking: Booking::for_block(shared, block),
@@ -255,16 +257,16 @@ impl Upload {
             .map_or(SMALL_BUFFER, |loan| loan.bytes.num_permits())
     }
 
-    /// Replaces the buffer by a larger one, which it borrows from a budget. The new one is large
-    /// enough for the booked bytes, but has at most [`BUFFER`] bytes. Does nothing if the present
-    /// buffer is as large, or the budget is used up.
+    /// Replaces the buffer by a larger one, which it borrows from a budget. The new one also has
+    /// room for the bytes that are booked and yet to come, but has at most [`BUFFER`] bytes. Does
+    /// nothing if the present buffer is as large, or the budget is used up.
     fn enlarge_buffer(&mut self) {
-        let announced = usize::try_from(self.booked - self.size).unwrap_or(BUFFER);
+        let yet_to_come = usize::try_from(self.booked - self.size).unwrap_or(BUFFER);
         // A client that has filled a whole buffer before gets the largest one at once.
         let size = if self.is_fast {
             BUFFER
         } else {
-            let needed = self.buffered.len() + announced.min(BUFFER);
+            let needed = self.buffered.len() + yet_to_come.min(BUFFER);
             BUFFER.min(needed.next_power_of_two())
         };
         let buffers = &self.shared.buffers;
@@ -314,7 +316,8 @@ impl Upload {
     }
 
     /// Passes the first `length` buffered bytes to the appender, once that has finished with the
-    /// previous buffer.
+    /// previous buffer. The first call starts the appender. If the block is kept in memory, the
+    /// bytes also stay in `staged`.
     async fn pass_on(&mut self, length: usize) -> io::Result<()> {
         let rest = self.buffered.split_off(length);
         let full = std::mem::replace(&mut self.buffered, rest);
@@ -345,6 +348,7 @@ impl Upload {
             self.pass_on(self.buffered.len()).await?;
         }
         let generation = self.shared.generation();
+        // A block that is in memory is read from there, even if it has a file too.
         let (hash, content, hashed) = match self.appender {
             Some(appender) => {
                 let hashed = appender.hash().await?;
@@ -356,8 +360,8 @@ impl Upload {
             }
             None => {
                 self.shared.require_room(self.size)?;
-                // This frees the spare capacity, because the bytes stay in memory until the next
-                // checkpoint.
+                // A small block stays in memory until the next checkpoint, so it should not keep
+                // the spare capacity of its buffer. `into_vec` frees that.
                 let bytes = Bytes::from(self.buffered.into_vec());
                 let hash = ContentHash::of(&bytes);
                 (hash, Content::Memory([bytes].into()), None)

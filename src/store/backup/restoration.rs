@@ -69,7 +69,7 @@ pub struct NewKeys {
 }
 
 impl From<[u8; 32]> for NewKeys {
-    /// Returns the keys of a folder that is not encrypted.
+    /// Returns the keys of a folder that is not encrypted, with `node` as the key of the new node.
     fn from(node: [u8; 32]) -> Self {
         Self {
             node,
@@ -415,11 +415,13 @@ fn forget_trash(db: &redb::Database, view: &View) -> Result<(), Error> {
     opening::change(db, Durability::Immediate, |transaction| {
         let mut unreferenced = transaction.open_table(tables::UNREFERENCED.definition)?;
         for block in blocks_only_in_trash(view)? {
-            if view.copy(block)?.is_some() || !view.listed_shards(block)?.is_empty() {
+            let has_piece = view.copy(block)?.is_some() || !view.listed_shards(block)?.is_empty();
+            if has_piece {
                 unreferenced.insert(&block.0, ())?;
             }
         }
         let mut references = transaction.open_table(tables::TRASH_REFERENCES.definition)?;
+        // Empty the table.
         Ok(references.retain(|_, _| false)?)
     })
 }

@@ -240,7 +240,8 @@ impl Snapshot {
         })
     }
 
-    /// Appends a row of [`tables::META`] in plain form, unless a dump leaves it out.
+    /// Decrypts the `stored` value of a row of [`tables::META`], and appends the row to `rows`.
+    /// Skips the [`OMITTED_VALUES`].
     fn write_value(&self, rows: &mut Vec<u8>, key: &[u8], stored: &[u8]) -> io::Result<()> {
         let name = str::from_utf8(key).map_err(io::Error::other)?;
         if OMITTED_VALUES.contains(&name) {

@@ -60,6 +60,7 @@ impl Idle {
     fn take_unneeded(&mut self) -> Vec<Box<[u8]>> {
         let unneeded: Vec<_> = self.buffers.drain(..self.unneeded).collect();
         self.bytes -= unneeded.iter().map(|buffer| buffer.len()).sum::<usize>();
+        // All other buffers count as unneeded from now on, until a read takes them.
         self.unneeded = self.buffers.len();
         unneeded
     }

@@ -64,7 +64,8 @@ impl View {
         Ok(Some(size))
     }
 
-    /// Returns whether records, pins or a deferral refer to a block.
+    /// Returns whether records, pins or a deferral refer to a block. `is_in_use` is always false,
+    /// because the database does not know of running uploads and transfers.
     pub(crate) fn references(&self, hash: ContentHash) -> Result<References, Error> {
         let (first, last) = tables::reference_bounds(hash);
         let mut referrers = self.range(tables::REFERENCES, &first..=&last)?;

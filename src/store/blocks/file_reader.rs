@@ -185,7 +185,8 @@ impl FileReader {
         self.received_tree.is_some() || tree::is_stored(self.size)
     }
 
-    /// Returns where the nodes of the Merkle tree are, if the block's bytes are in `file`.
+    /// Returns a reader of the Merkle tree of the block in `file`. The tree of a block that is
+    /// still arriving is in memory, and any other follows the block's bytes in the file.
     fn tree_of(&self, file: &DiskFile) -> Box<dyn ReadAt + Send> {
         match &self.received_tree {
             Some(tree) => Box::new(tree.clone()),
@@ -296,11 +297,14 @@ impl FileReader {
     /// Reads and verifies the Merkle tree at the end of the block's file. It is empty if the block
     /// is too short to have one.
     pub(crate) async fn read_tree(&self) -> Result<Bytes, ReadError> {
-        self.run(0..1, |reader, block| {
+        // Only the tree is needed, so ask for as few of the block's bytes as possible.
+        let first_byte = 0..1;
+        self.run(first_byte, |reader, block| {
             let Some(stored) = &block.tree else {
                 return Ok(Bytes::new());
             };
-            let mut nodes = vec![0; length_of(&(block.size..tree::file_length(block.size)))];
+            let tree_in_file = block.size..tree::file_length(block.size);
+            let mut nodes = vec![0; length_of(&tree_in_file)];
             stored
                 .read_exact_at(0, &mut nodes)
                 .map_err(|error| reader.classify_error(error))?;

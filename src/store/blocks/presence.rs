@@ -177,9 +177,9 @@ pub(crate) fn adopt_file(
     let expected_size = suspect.map(|suspect| suspect.size).or(stated_size);
     let shard = reading(|| shared.view()?.shard_in_file(hash)).map_err(io::Error::other)?;
     let shard_size = shard.and_then(|(striping, _)| striping.shard_size());
-    // Collect the sizes that the block may have. The length of the file gives the size, unless the
-    // tree is cut off. The size of a suspect may come from such a length, so the sizes that a
-    // record or a listed shard states are tried too.
+    // Collect the sizes that the block may have, because no single source is certain. The length of
+    // the file gives a wrong size if the tree is cut off, and a suspect's size may come from such a
+    // length. So the sizes that a record and a shard's row state are tried too.
     let candidates = [
         expected_size,
         stated_size,
@@ -187,12 +187,14 @@ pub(crate) fn adopt_file(
         tree::size_in_file(length),
     ];
     let mut sizes = Vec::from_iter(candidates.into_iter().flatten());
+    // A smaller block has no file, and a larger one does not fit into this file.
     sizes.retain(|size| (INLINE_MAX as u64 + 1..=length).contains(size));
     sizes.sort_unstable();
     sizes.dedup();
 
     // A further disk has too many files to hash them all when it returns. There the right length
     // suffices, unless the file has failed a read or a check before.
+    // A file that is suspect only because this disk was offline has not failed.
     let has_never_failed = suspect.is_none_or(|suspect| {
         suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id
     });
@@ -209,8 +211,9 @@ pub(crate) fn adopt_file(
     Ok(Some(BlockRow { is_cache, ..row }))
 }
 
-/// Verifies all bytes of a block's file, writes its Merkle tree if that is absent or wrong, and
-/// makes the file durable. Returns the size of the block, which must be one of `sizes`.
+/// Finds the one of `sizes` at which the bytes of `file` match `hash`, and returns it. Also
+/// corrects the file's length and its Merkle tree, and makes the file durable. Fails with
+/// [`io::ErrorKind::InvalidData`] if no size matches.
 fn verify_and_sync(
     disk: &Arc<Disk>,
     hash: ContentHash,
@@ -220,7 +223,7 @@ fn verify_and_sync(
     // The page cache may still hold what a faulty controller once returned.
     file.drop_page_cache()?;
     for &size in sizes {
-        let (actual_hash, nodes) = tree::compute(file, size, |_, _| Ok(()))?;
+        let (actual_hash, nodes) = tree::compute(file, size, |_offset, _chunk| Ok(()))?;
         if actual_hash != hash {
             continue;
         }
@@ -228,12 +231,14 @@ fn verify_and_sync(
         let has_right_length = file.length()? == tree::file_length(size);
         let lacks_tree = tree::is_stored(size) && !has_tree(file, size, &nodes);
         if lacks_tree || !has_right_length {
+            // Opening the file for repair gives it the right length.
             let writable = disk.open_for_repair(hash, size)?;
             if lacks_tree {
                 writable.write(size, &nodes)?;
             }
             disk.adopt(hash, &writable)?;
         } else if !disk.is_read_only() {
+            // The file is right, and only needs a sync.
             disk.adopt(hash, file)?;
         }
         return Ok(size);

@@ -48,6 +48,7 @@ pub(crate) fn file_length(size: u64) -> u64 {
     if !is_stored(size) {
         return size;
     }
+    // A binary tree has one inner node fewer than it has leaves.
     let nodes = size.div_ceil(GROUP as u64) - 1;
     size.saturating_add(nodes * TREE_NODE as u64)
 }
@@ -55,6 +56,7 @@ pub(crate) fn file_length(size: u64) -> u64 {
 /// Returns the size of the block in a file of `length` bytes, or `None` if no block has such a
 /// file.
 pub(crate) fn size_in_file(length: u64) -> Option<u64> {
+    // A file this short has no tree.
     if !is_stored(length) {
         return Some(length);
     }
@@ -167,10 +169,11 @@ pub(crate) fn compute(
     size: u64,
     on_chunk: impl Fn(u64, &Bytes) -> io::Result<()>,
 ) -> io::Result<(ContentHash, Bytes)> {
+    const READ_STEP: usize = 1 << 20;
     let mut hasher = TreeHasher::new(Vec::new());
-    for offset in (0..size).step_by(TREELESS_MAX) {
+    for offset in (0..size).step_by(READ_STEP) {
         let rest = usize::try_from(size - offset).unwrap_or(usize::MAX);
-        let mut chunk = vec![0; rest.min(TREELESS_MAX)];
+        let mut chunk = vec![0; rest.min(READ_STEP)];
         data.read_exact_at(offset, &mut chunk)?;
         hasher.update(&chunk)?;
         on_chunk(offset, &chunk.into())?;
@@ -204,6 +207,7 @@ impl Verifier {
                 right: has_right,
                 ..
             } => {
+                // A node consists of exactly two hashes: those of its children.
                 let ([left, right], []) = bytes.as_chunks() else {
                     return false;
                 };
@@ -221,6 +225,7 @@ impl Verifier {
                     merge_subtrees_non_root(left, right, Mode::Hash)
                 }
             }
+            // The block has only one group.
             BaoChunk::Leaf { is_root: true, .. } => blake3::hash(bytes).into(),
             BaoChunk::Leaf { start_chunk, .. } => blake3::Hasher::new()
                 .set_input_offset(start_chunk.to_bytes())
@@ -254,13 +259,17 @@ pub(crate) fn are_nodes_right(hash: ContentHash, size: u64, nodes: &[u8]) -> boo
     let mut verifier = Verifier::new(hash);
     for item in shape.ranges_pre_order_chunks_iter_ref(&everything, 0) {
         let BaoChunk::Parent { node, .. } = item else {
+            // The bytes of the groups are not here, and the nodes can be verified without them.
             verifier.skip_group();
             continue;
         };
-        let pair = shape
-            .post_order_offset(node)
-            .and_then(|index| pairs.get(usize::try_from(index.value()).ok()?));
-        if !pair.is_some_and(|pair| verifier.accepts(&item.without_ranges(), pair)) {
+        // The nodes are verified from the root down, but are stored in post-order.
+        let offset = shape.post_order_offset(node);
+        let index = offset.and_then(|offset| usize::try_from(offset.value()).ok());
+        let Some(pair) = index.and_then(|index| pairs.get(index)) else {
+            return false;
+        };
+        if !verifier.accepts(&item.without_ranges(), pair) {
             return false;
         }
     }
@@ -273,7 +282,8 @@ pub(crate) fn chunks(range: &Range<u64>) -> ChunkRanges {
     ChunkRanges::from(ChunkNum(range.start / CHUNK)..ChunkNum(range.end.div_ceil(CHUNK)))
 }
 
-/// Lists the nodes and the groups in the Bao encoding of whole `groups` of a block of `size` bytes.
+/// Lists the nodes and the groups in the Bao encoding of a part of a block of `size` bytes.
+/// `groups` is a range of bytes that consists of whole groups.
 fn items(size: u64, groups: &Range<u64>) -> Vec<BaoChunk> {
     if groups.is_empty() {
         return Vec::new();
@@ -329,8 +339,9 @@ impl Tree<'_> {
         encode_ranges_validated(data, outboard, &chunks(range), sink)
     }
 
-    /// Appends the Bao encoding of whole `groups` to `output`. Fails at the first node or group
-    /// that cannot be read or does not match the hash, without appending it.
+    /// Appends to `output` the Bao encoding of `groups`, a range of whole groups of the block in
+    /// `data`. Fails at the first node or group that cannot be read or does not match the hash,
+    /// without appending it.
     ///
     /// `is_intact` gets the offset and the bytes of each group. If it returns true, the group is
     /// not hashed.
@@ -343,7 +354,7 @@ impl Tree<'_> {
     ) -> io::Result<()> {
         let shape = BaoTree::new(self.size, BAO_GROUP);
         let mut verifier = Verifier::new(self.hash);
-        let mut read_item = |item: &BaoChunk, bytes: &mut [u8]| -> io::Result<()> {
+        let mut read_and_verify = |item: &BaoChunk, bytes: &mut [u8]| -> io::Result<()> {
             match *item {
                 BaoChunk::Parent { node, .. } => {
                     let index = shape.post_order_offset(node);
@@ -365,7 +376,7 @@ impl Tree<'_> {
         for item in items(self.size, groups) {
             let start = output.len();
             output.resize(start + item.size(), 0);
-            if let Err(error) = read_item(&item, &mut output[start..]) {
+            if let Err(error) = read_and_verify(&item, &mut output[start..]) {
                 output.truncate(start);
                 return Err(error);
             }
@@ -422,8 +433,8 @@ pub fn groups(range: &Range<u64>, size: u64) -> Range<u64> {
     start..end
 }
 
-/// Decodes the bytes of some [`groups`] of a block from their Bao encoding, within its own buffer.
-/// Fails if they do not match the block's hash. Bytes after the encoding are ignored.
+/// Returns the bytes of some [`groups`] of a block, decoded from their Bao encoding in place. Fails
+/// if they do not match the block's hash. Bytes after the encoding are ignored.
 pub fn decode(
     hash: ContentHash,
     size: u64,
@@ -446,6 +457,7 @@ pub fn decode(
             decoded_length += item.size();
         }
     }
+    // The lengths differ if the range reaches beyond the block, or has partial groups.
     if groups.start + decoded_length as u64 != groups.end {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }

@@ -69,7 +69,8 @@ impl BlockWriter {
             WriteMode::Direct => self.data.file.write_around_cache(offset, bytes),
             WriteMode::DirectAndShared => match self.data.reopen() {
                 Ok(handle) => handle.write_around_cache(offset, bytes),
-                // The file has lost its temporary name, but its readers may still need bytes.
+                // Without its temporary name, the file cannot be opened again. Its readers may
+                // still need the bytes, so those go through the page cache.
                 Err(_) => self.data.file.write(offset, bytes),
             },
             WriteMode::Cached => self.data.file.write(offset, bytes),
@@ -86,7 +87,8 @@ impl BlockWriter {
         self.data.disk().place(hash, &self.data)
     }
 
-    /// Returns the row that lists the sealed file in the database. The row guards the block.
+    /// Returns the row that lists the sealed file in the database. For as long as the row exists,
+    /// it protects the block from deletion, and keeps the file's bytes reserved on its disk.
     pub(crate) fn row(&self, shared: &Arc<Shared>, hash: ContentHash, size: u64) -> BlockRow {
         let location = shared.disks.locate(self.data.disk());
         BlockRow {
@@ -108,6 +110,7 @@ impl BlockWriter {
         let guard = shared.guard(hash).await;
         let writer = Arc::clone(self);
         let sealing = shared.run_blocking(move |shared| {
+            // The job owns the guard, because it goes on if its caller gives up.
             let _guard = guard;
             writer.seal(hash, size, &nodes)?;
             Ok(writer.row(shared, hash, size))

@@ -16,8 +16,8 @@ pub(crate) struct Chores {
     pub(super) fingerprint: Option<Fingerprint>,
     /// Files that have become strays. Bounded by the writes of one turn, and by the guards.
     pub(crate) strays: BTreeSet<ContentHash>,
-    /// Whether it may have files, if it is to be emptied.
-    pub(crate) has_files: bool,
+    /// Whether files may be left on the disk. This matters only while it is being emptied.
+    pub(crate) may_have_files: bool,
     /// Why its last turn has failed.
     pub(super) last_error: Option<String>,
     pub(super) retry_at: Option<Instant>,
@@ -31,7 +31,7 @@ impl Default for Chores {
             is_checked: false,
             fingerprint: None,
             strays: BTreeSet::new(),
-            has_files: true,
+            may_have_files: true,
             last_error: None,
             retry_at: None,
         }

@@ -84,7 +84,8 @@ impl DiskFile {
         self.write_with(offset, bytes, direct::write)
     }
 
-    /// Calls `write` on a thread that may access the disk.
+    /// Writes `bytes` at `offset` with the function `write`, on a thread that may access the disk.
+    /// Then updates what is known of the disk's free space.
     fn write_with(
         &self,
         offset: u64,

@@ -523,19 +523,19 @@ impl Shared {
     }
 }
 
-/// Gives each disk in `list` for which the settings name no size the one that the node remembers.
-/// A size of 0 only marks a removal, and is not kept.
+/// Gives each disk in `list` that has no size limit its `remembered` one. Warns if a disk has
+/// another limit than before. A remembered limit of 0 is ignored, because it only marks a removal.
 fn keep_limits(list: &mut List, remembered: &List) {
     for (id, disk) in list {
-        let known = remembered.get(id).and_then(|known| known.limit);
-        let Some(known) = known.filter(|limit| *limit > 0) else {
+        let old_limit = remembered.get(id).and_then(|old| old.limit);
+        let Some(old_limit) = old_limit.filter(|limit| *limit > 0) else {
             continue;
         };
-        let limit = *disk.limit.get_or_insert(known);
-        if limit != known {
+        let limit = *disk.limit.get_or_insert(old_limit);
+        if limit != old_limit {
             tracing::warn!(
                 disk = %disk.path.display(),
-                "--disk changes the size of a disk from {known} to {limit} bytes"
+                "--disk changes the size of a disk from {old_limit} to {limit} bytes"
             );
         }
     }

@@ -163,10 +163,12 @@ impl Disk {
         self.sync_shelf(hash)
     }
 
+    /// Syncs the folder that has the file of a block, so that the file's name is durable.
     fn sync_shelf(self: &Arc<Self>, hash: ContentHash) -> io::Result<()> {
         let disk = Arc::clone(self);
         self.run(move || {
-            let path = disk.shelf_dir(hash.0[0]);
+            let ContentHash([first_byte, ..]) = hash;
+            let path = disk.shelf_dir(first_byte);
             let shelf = File::open(&path)?;
             disk.faults.inject(&path, &shelf, Operation::Sync)?;
             shelf.sync_all()

@@ -138,9 +138,9 @@ async fn do_chores(
     if !is_emptying {
         return Ok(());
     }
-    let has_files = std::mem::take(&mut disk.chores.lock().has_files);
-    if has_files && let Err(error) = move_all_files(shared, disk).await {
-        disk.chores.lock().has_files = true;
+    let may_have_files = std::mem::take(&mut disk.chores.lock().may_have_files);
+    if may_have_files && let Err(error) = move_all_files(shared, disk).await {
+        disk.chores.lock().may_have_files = true;
         return Err(error);
     }
     Ok(())
@@ -233,7 +233,7 @@ async fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), St
         for hash in shelf.map_err(to_store_error)? {
             let is_cancelled = disk.is_further() && !disk.is_emptying();
             if is_cancelled || shared.queue.is_closed() {
-                disk.chores.lock().has_files = true;
+                disk.chores.lock().may_have_files = true;
                 return Ok(());
             }
 

@@ -38,10 +38,12 @@ pub struct EncryptedFolder {
 }
 
 impl EncryptedFolder {
+    /// Describes the folder of the node with these `credentials`, which is encrypted with `key`.
     fn new(key: DataKeyId, credentials: &NodeCredentials) -> Self {
         Self {
             key,
             replaced: None,
+            // A node's id comes from its first key, even if it has another one now.
             node: NodeId::from_public_key(&credentials.first.0),
             network: credentials.network.id,
         }
@@ -51,6 +53,7 @@ impl EncryptedFolder {
         checked_json::from_slice(&fs::read(dir.join(FILE_NAME)).ok()?).ok()
     }
 
+    /// Returns the error for an attempt to open this folder, at `dir`, without its key.
     fn refusal(self, dir: &Path) -> OpenError {
         OpenError::WrongSecret {
             dir: dir.to_owned(),
@@ -77,6 +80,7 @@ pub(crate) fn decode(keys: &FolderKeys, name: &str, stored: &[u8]) -> Result<Vec
     }
     keys.decrypt(name, stored).map_err(|error| match error {
         KeyError::Mismatch => Error::Corrupted(format!("the value {name} cannot be decrypted")),
+        // A missing key is no damage, so it must not be reported as corruption.
         KeyError::NoKey | KeyError::Missing(_) | KeyError::OtherOwner => {
             Error::Io(io::Error::other(error))
         }
@@ -84,8 +88,9 @@ pub(crate) fn decode(keys: &FolderKeys, name: &str, stored: &[u8]) -> Result<Vec
 }
 
 impl View {
-    /// Reads and decrypts one of the [`SECRET_VALUES`]. If its key is missing, this fails, or
-    /// returns `None` if [`Options::sets_keys_aside`] is set.
+    /// Reads and decrypts one of the [`SECRET_VALUES`], or returns `None` if it is absent. Fails if
+    /// its key is missing. With [`Options::sets_keys_aside`], such a value counts as absent
+    /// instead.
     pub(crate) fn secret_value(
         &self,
         options: &Options,
@@ -135,8 +140,11 @@ pub(crate) fn check_file(dir: &Path, options: &Options) -> Result<(), OpenError>
 }
 
 /// Looks for [`SECRET_VALUES`] that are encrypted with a key that the `options` lack. If
-/// [`Options::sets_keys_aside`] is set, copies each to a file in that folder. Otherwise returns the
-/// error with which the opening must fail.
+/// [`Options::sets_keys_aside`] names a folder, copies each such value to a file there. Otherwise
+/// returns the error with which the opening must fail.
+///
+/// That error names the node. So a store without credentials passes here, and fails when the value
+/// is read.
 pub(crate) fn check_values(
     dir: &Path,
     view: &View,
@@ -167,6 +175,7 @@ pub(crate) fn update_file(dir: &Path, identity: &Identity, keys: &FolderKeys) ->
     };
     let before = EncryptedFolder::read(dir);
     let mut folder = EncryptedFolder::new(key.id(), credentials);
+    // The previous key stays on record until the key changes again.
     folder.replaced = match before {
         Some(before) if before.key != folder.key => Some(before.key),
         Some(before) => before.replaced,
@@ -175,7 +184,8 @@ pub(crate) fn update_file(dir: &Path, identity: &Identity, keys: &FolderKeys) ->
     if before == Some(folder) {
         return Ok(());
     }
-    // If the new file cannot be written, the old one must not refuse the right secret.
+    // Remove the old file first. If it outlasted a failed write, it would name the old key, and the
+    // next start would refuse the right secret.
     remove_if_present(&path)?;
     save(path, &checked_json::to_vec(&folder)?)
 }
@@ -188,26 +198,30 @@ fn save(path: PathBuf, bytes: &[u8]) -> io::Result<()> {
     replace(&path, &path.with_extension("new"), bytes).map(drop)
 }
 
-/// Returns whether the disk has, or has had, the present key of `identity` in plain form. Freed
-/// pages keep their bytes, so encrypting a key later does not end that.
+/// Returns whether the private key of `identity` is on the disk in plain form, or is about to be
+/// written so. A key that this start encrypts stays exposed, because freed pages keep their bytes.
 pub(crate) fn is_key_exposed(
     view: &View,
     identity: &Identity,
     keys: &FolderKeys,
 ) -> Result<bool, Error> {
     let stored = view.get(tables::META, tables::SECRET)?;
+    // An encrypted row would differ from the key itself.
     let is_stored_plain = stored.is_some_and(|row| row.value() == identity.secret);
     let will_be_stored_plain = keys.current().is_none();
     Ok(is_stored_plain || will_be_stored_plain)
 }
 
 impl Store {
-    /// Returns whether the thief of this folder's disk could get the current data key.
+    /// Returns whether this folder has had unencrypted keys under the owner's present secret, so
+    /// that the thief of its disk could get the current data key. Also returns true if the node has
+    /// no credentials.
     pub fn has_had_plain_keys(&self) -> Result<bool, gossip_cdn_protocol::StoreError> {
         let Some(credentials) = self.identity().node_credentials else {
             return Ok(true);
         };
-        let exposed = crate::reading(|| self.shared.view()?.meta(tables::EXPOSED_UNDER))?;
-        Ok(exposed == Some(credentials.owner_public_key()))
+        // This is the public key of the last secret under which the folder had plain keys.
+        let exposed_under = crate::reading(|| self.shared.view()?.meta(tables::EXPOSED_UNDER))?;
+        Ok(exposed_under == Some(credentials.owner_public_key()))
     }
 }

@@ -178,6 +178,7 @@ impl DamagedStore {
         store.journaled = journaled.unwrap_or_default();
 
         let reading = store.read(|view| view.meta::<NodeCredentials>(tables::CREDENTIALS));
+        // `None` means that the row is damaged. A store without credentials gives `Some(None)`.
         let Some(old_credentials) = reading? else {
             return Ok(None);
         };
@@ -194,6 +195,7 @@ impl DamagedStore {
         Ok(())
     }
 
+    /// Closes the database, and ignores any failure.
     fn close(&self) {
         // redb may panic when it closes a damaged database.
         let database = self.database.lock().take();
@@ -203,7 +205,8 @@ impl DamagedStore {
         }));
     }
 
-    /// Runs a `read` of the database. Returns `None` if what it reads is damaged.
+    /// Runs a `read` of the database. Returns `None` if what it reads is damaged, or if the
+    /// database could not be opened.
     fn read_database<T>(
         &self,
         read: impl FnOnce(&redb::Database) -> Result<T, Error>,

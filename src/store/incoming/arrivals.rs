@@ -63,12 +63,16 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
-    /// Creates the file of a block on the best disk. Fails if there is no room for the block.
+    /// Creates the arrival of a block, with an empty file and no transfer yet. Fails if there is no
+    /// room for the block.
     fn begin(shared: &Shared, hash: ContentHash, size: u64) -> std::io::Result<Self> {
-        let writer = shared.on_any_disk(size, &mut Vec::new(), BlockWriter::create)?;
+        let mut tried = Vec::new();
+        let writer = shared.on_any_disk(size, &mut tried, BlockWriter::create)?;
         let disk = writer.data.disk();
         if disk.is_further() {
-            writer.data.grow(shared.usage_of(disk), size, 0)?;
+            // Reserve the whole block on that disk, although nothing is written yet.
+            let next_write = 0;
+            writer.data.grow(shared.usage_of(disk), size, next_write)?;
         } else {
             shared.require_room(size)?;
         }
@@ -117,8 +121,9 @@ impl Arrival {
         state.over && self.readers.load(Ordering::Acquire) == 0
     }
 
-    /// Notes that no further transfer will join it. Its file is removed now, or else when the
-    /// transfers that still run for its readers have ended.
+    /// Marks this arrival as over, so that no further transfer joins it. Removes its file now,
+    /// unless transfers are still running for its readers. The file then goes when those have
+    /// ended.
     fn discard(&self) {
         let mut state = self.state();
         state.over = true;

@@ -115,7 +115,8 @@ impl Decoder {
         (Groups { start, bytes }, stop)
     }
 
-    /// Verifies the next item. Adds a node to `tree`, and a group to `output`.
+    /// Verifies the next item, and adds it to `tree` if it is a node, or to `output` if it is a
+    /// group. The error says why decoding stops here, which need not be a failure.
     fn decode_item(
         &mut self,
         tree: &ReceivedTree,
@@ -130,7 +131,8 @@ impl Decoder {
         match item {
             BaoChunk::Parent { node, .. } => {
                 let mut pair = Vec::with_capacity(TREE_NODE);
-                self.take(TREE_NODE, |bytes| pair.extend_from_slice(bytes));
+                self.consume_input(TREE_NODE, |bytes| pair.extend_from_slice(bytes));
+                // This cannot fail, because enough bytes were available.
                 let pair = <[u8; TREE_NODE]>::try_from(pair).map_err(|_| Stop::NeedsBytes)?;
                 if !self.verifier.accepts(&item, &pair) {
                     return Err(Stop::Mismatch(TREE_NODE));
@@ -145,11 +147,12 @@ impl Decoder {
                     return Err(Stop::Declined);
                 }
                 // The group is hashed where it will be written from, so it is copied only once.
-                let verified = output.len();
-                self.take(size, |bytes| output.extend_from_slice(bytes));
-                if !self.verifier.accepts(&item, &output.as_ref()[verified..]) {
+                let group_start = output.len();
+                self.consume_input(size, |bytes| output.extend_from_slice(bytes));
+                let group = &output.as_ref()[group_start..];
+                if !self.verifier.accepts(&item, group) {
                     // Remove the wrong group from the output.
-                    output.split_off(verified);
+                    output.split_off(group_start);
                     return Err(Stop::Mismatch(GROUP));
                 }
                 self.offset += size as u64;
@@ -161,7 +164,7 @@ impl Decoder {
 
     /// Removes the next `length` bytes from the input, which must have them, and passes them to
     /// `sink`.
-    fn take(&mut self, mut length: usize, mut sink: impl FnMut(&[u8])) {
+    fn consume_input(&mut self, mut length: usize, mut sink: impl FnMut(&[u8])) {
         self.available -= length;
         while length > 0
             && let Some(chunk) = self.input.front_mut()

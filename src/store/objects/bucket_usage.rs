@@ -59,8 +59,8 @@ pub fn record_cost(media_type: &str, object: Option<&Object>) -> u64 {
     RECORD_OVERHEAD + media_type.len() as u64 + of_object
 }
 
-/// Returns the bytes that a version counts towards a quota: its content, its record and its file
-/// name.
+/// Returns the bytes that a version counts towards a quota: its content, its record, its file name,
+/// and its encrypted headers if it has any.
 pub fn version_cost(payload: &Payload) -> u64 {
     let name = payload.file_name().map_or(0, str::len) as u64;
     let encrypted_headers = payload

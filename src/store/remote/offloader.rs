@@ -285,15 +285,17 @@ async fn read_verified(block: FileReader, range: Range<u64>) -> io::Result<Bytes
         .map_err(io::Error::other)
 }
 
-/// Reads a range of the file of a block: its verified bytes, followed by the nodes of its `tree`.
+/// Returns a `range` of the file of a block. That file consists of the block's bytes, which are
+/// read and verified, followed by `tree`. The range may lie in either part, or span both.
 async fn read_with_tree(block: FileReader, tree: Bytes, range: Range<u64>) -> io::Result<Bytes> {
     let size = block.size();
     if range.end <= size {
         return read_verified(block, range).await;
     }
-    let start = usize::try_from(range.start.saturating_sub(size)).map_err(io::Error::other)?;
-    let end = usize::try_from(range.end - size).map_err(io::Error::other)?;
-    let nodes = tree.slice(start..end);
+    let start_in_tree =
+        usize::try_from(range.start.saturating_sub(size)).map_err(io::Error::other)?;
+    let end_in_tree = usize::try_from(range.end - size).map_err(io::Error::other)?;
+    let nodes = tree.slice(start_in_tree..end_in_tree);
     if range.start >= size {
         return Ok(nodes);
     }

@@ -84,6 +84,7 @@ impl Stripe {
     /// range `wanted` of `block`. Fails unless the whole stripe matches the hash of `block`.
     pub fn into_verified(self, block: Block, wanted: &Range<u64>) -> io::Result<Bytes> {
         let bytes = tree::decode(block.hash, block.size, &self.range, self.encoded)?;
+        // Turns an offset in the block into the nearest index in `bytes`.
         let index_of = |offset: u64| {
             let index = offset.saturating_sub(self.range.start);
             usize::try_from(index)
@@ -262,6 +263,7 @@ impl Striping {
 
 /// Returns the block and the shard that a label names, or `None` if the bytes are no label.
 pub(super) fn read_label(label: &[u8]) -> Option<(Block, Shard)> {
+    // A label consists of the block's hash, its size, the shard and the magic bytes.
     let fields = label.strip_suffix(MAGIC)?;
     let (hash, fields) = fields.split_first_chunk()?;
     let (size, shard) = fields.split_first_chunk()?;

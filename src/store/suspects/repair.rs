@@ -236,7 +236,8 @@ impl Suspect {
         self.finish(replacement).await
     }
 
-    /// Begins a new file for the right bytes, unless they are few enough for the database.
+    /// Begins an empty replacement that leaves the suspect untouched: in memory if the block is
+    /// small enough for the database, and otherwise in a new file.
     fn begin_beside(&self) -> Replacement {
         let size = self.row.size;
         if size <= INLINE_MAX as u64 {
@@ -303,7 +304,8 @@ fn piece_bytes(block: Block, piece: Piece, stripe: Stripe) -> io::Result<Vec<u8>
 }
 
 impl Replacement {
-    /// Adds the next bytes.
+    /// Adds the next verified bytes of the block. A repair in place writes only the pages that
+    /// differ.
     async fn append(&mut self, bytes: Vec<u8>) -> io::Result<()> {
         match self {
             Self::Memory(earlier) => {

@@ -239,8 +239,8 @@ impl StoredPiece {
         .await?
     }
 
-    /// Computes the Merkle tree of a whole copy from its bytes, `piece`, or takes it from the
-    /// cache. Returns `None` if those bytes do not match the hash.
+    /// Returns the Merkle tree of the whole copy `piece`, computed from its bytes. Returns `None`
+    /// if those do not match the hash. Either result is cached.
     ///
     /// The work goes on if the caller gives up. Otherwise a block that takes longer to hash than a
     /// peer waits would never get its tree.
@@ -257,6 +257,7 @@ impl StoredPiece {
                 let bytes = piece
                     .read(start..size.min(start + TREELESS_MAX as u64))
                     .await?;
+                // The hasher moves to the blocking pool, and comes back with the result.
                 hasher = spawn_blocking(move || hasher.update(&bytes).map(|()| hasher)).await??;
             }
             let (actual_hash, tree) = hasher.finish()?;

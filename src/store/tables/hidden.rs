@@ -14,16 +14,17 @@ impl Store {
     /// Returns the links of an owner that are not revoked, in no useful order. Costs one read for
     /// each link.
     pub fn links(&self, owner: OwnerId) -> Result<Vec<StoredLink>, StoreError> {
-        self.indexed(tables::LINKS, owner, |record| StoredLink::of(record).ok())
+        self.read_indexed(tables::LINKS, owner, |record| StoredLink::of(record).ok())
     }
 
     /// Returns the batches of an owner's audit trail, in no useful order. Costs one read for each.
     pub fn audit_batches(&self, owner: OwnerId) -> Result<Vec<AuditBatch>, StoreError> {
-        self.indexed(tables::AUDIT, owner, AuditBatch::of)
+        self.read_indexed(tables::AUDIT, owner, AuditBatch::of)
     }
 
-    /// Returns what `content_of` finds in each record of `owner` that `index` names.
-    fn indexed<T: Clone>(
+    /// Reads each record of `owner` whose GUID is in `index`, and returns what `content_of` finds
+    /// in it. Skips the records in which it finds nothing.
+    fn read_indexed<T: Clone>(
         &self,
         index: StoreTable<&'static [u8; 16], ()>,
         owner: OwnerId,

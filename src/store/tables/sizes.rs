@@ -22,8 +22,8 @@ fn prefix(owner: OwnerId, size: u64, written: Stamp) -> Prefix {
     tables::join(&owner.0.to_be_bytes(), &rest)
 }
 
-/// Returns the beginning of the key for a `version` of `blob`. A common blob counts as the
-/// founder's.
+/// Returns the beginning of the key for a `version` of `blob`, or `None` if that version has no
+/// content. A common blob counts as the founder's.
 fn prefix_of(blob: BlobId, version: &Version) -> Option<Prefix> {
     let owner = blob.owner().unwrap_or(OwnerId::FOUNDER);
     Some(prefix(
@@ -89,7 +89,8 @@ impl Store {
                 .range(tables::ENCRYPTED_SIZES, &first..=&last)?
                 .take(limit)
             {
-                let (_prefix, guid) = tables::halves::<20, 16>(row?.0.value());
+                let (index_key, _) = row?;
+                let (_prefix, guid) = tables::halves::<20, 16>(index_key.value());
                 blobs.push(BlobId(Uuid::from_bytes(guid)));
             }
             Ok(blobs)
@@ -112,8 +113,11 @@ impl Store {
             let view = self.shared.view()?;
             let mut entries = Vec::new();
             for row in view.range(tables::TRASH_SIZES, &first..=&last)?.take(limit) {
-                let (_prefix, key) = tables::halves::<20, 14>(row?.0.value());
-                entries.extend(view.entry(&key)?.map(|row| row.entry));
+                let (index_key, _) = row?;
+                let (_prefix, entry_key) = tables::halves::<20, 14>(index_key.value());
+                if let Some(entry_row) = view.entry(&entry_key)? {
+                    entries.push(entry_row.entry);
+                }
             }
             Ok(entries)
         })

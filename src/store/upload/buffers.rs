@@ -64,11 +64,13 @@ impl Default for Buffers {
 }
 
 impl Buffers {
-    /// Returns an empty buffer with room for `size` bytes.
+    /// Returns an empty buffer with room for `size` bytes. One of the largest size is an idle one
+    /// if possible.
     pub(super) fn take(&self, size: usize) -> AlignedBuffer {
         if size == BUFFER {
             let mut idle = self.idle.lock();
             if let Some(buffer) = idle.buffers.pop() {
+                // If this buffer counted as unneeded, it no longer does.
                 idle.unneeded = idle.unneeded.min(idle.buffers.len());
                 return buffer;
             }
@@ -76,8 +78,8 @@ impl Buffers {
         AlignedBuffer::with_capacity(size)
     }
 
-    /// Turns a buffer into shared bytes. It returns here, and its `loan` ends, when nothing uses
-    /// them any more.
+    /// Turns a buffer into shared bytes. When their last clone is dropped, the `loan` ends, and a
+    /// buffer of the largest size becomes idle.
     pub(super) fn share(
         self: &Arc<Self>,
         bytes: AlignedBuffer,
@@ -99,6 +101,7 @@ impl Store {
         let mut idle = self.shared.buffers.idle.lock();
         let unneeded = idle.unneeded;
         let freed: Vec<AlignedBuffer> = idle.buffers.drain(..unneeded).collect();
+        // All other buffers count as unneeded from now on, until an upload takes them.
         idle.unneeded = idle.buffers.len();
         // Release the lock before the memory is freed.
         drop(idle);

@@ -94,6 +94,7 @@ impl Complete {
     async fn store_file(self, hashed: Hashed) -> io::Result<Stored> {
         let Block { hash, size } = self.block;
         let shared = &self.shared;
+        // `place` needs the bytes only if the block has no file yet.
         let buffers = match self.content {
             Content::Memory(buffers) => buffers.to_vec(),
             Content::File(_) => Vec::new(),
@@ -105,18 +106,21 @@ impl Complete {
             generation: self.generation,
             guard: BlockGuard::new(shared, hash),
         };
+        // No reply is needed, because the block's record is queued later, and so cannot commit
+        // earlier.
         let queueing = shared.queue.send(Request::Block(row, None));
         queueing.await.map_err(io::Error::other)?;
         Ok(stored)
     }
 
-    /// Lets a small block wait in memory for the commit that refers to it.
+    /// Guards a small block, and lets it wait in memory for the commit that refers to it.
     async fn store_small(self) -> io::Result<Stored> {
         let Block { hash, size } = self.block;
         let shared = &self.shared;
         let bytes = self.content.read(0..size).await?;
         let guard = BlockGuard::new(shared, hash).with(self.booking);
-        // If too many small blocks are waiting for their records, this one is queued at once.
+        // If too many small blocks are waiting already, the bytes come back as the error, and are
+        // queued at once.
         if let Err(bytes) = shared.guards.await_record(hash, bytes) {
             let row = BlockRow::small(shared, hash, bytes);
             let queueing = shared.queue.send(Request::Block(row, None));

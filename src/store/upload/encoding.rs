@@ -76,7 +76,8 @@ fn runs(striping: Striping) -> impl Iterator<Item = Range<u64>> {
     })
 }
 
-/// Computes the file of each shard.
+/// Computes all shards of a block, and returns them in the order of their indexes. Each is written
+/// like an upload: its unit of every stripe, and then its label.
 async fn compute(
     staged: &Arc<StagedBlock>,
     striping: Striping,
@@ -128,8 +129,8 @@ fn split(
     let mut units = Vec::new();
     for number in stripes {
         let mut stripe = striping.empty(number);
-        // The bytes are verified later, as a part of the shards.
-        let is_intact = |_, _: &[u8]| true;
+        // No group is hashed here, because `check` verifies the bytes in the finished shards.
+        let is_intact = |_offset, _group: &[u8]| true;
         tree.append_encoding(&data, &stripe.range, is_intact, &mut stripe.encoded)?;
         let needs_parity = true;
         units.push(striping.split(stripe, needs_parity)?);
@@ -156,9 +157,13 @@ fn check(striping: Striping, files: &[Content]) -> io::Result<()> {
         // A set has as many consecutive shards as there are data shards. The last set may overlap
         // the one before it.
         let join_from = |first: usize| {
-            let set = &units[first.min(start_of_last_set)..][..data_shards];
-            striping.join_stripe(number, set, 0)
+            let first = first.min(start_of_last_set);
+            let set = &units[first..first + data_shards];
+            // Only this stripe's unit was read from each shard.
+            let offset_of_unit = 0;
+            striping.join_stripe(number, set, offset_of_unit)
         };
+        // The data shards come first.
         let stripe = join_from(0)?;
         for first in (data_shards..units.len()).step_by(data_shards) {
             if join_from(first)?.encoded != stripe.encoded {

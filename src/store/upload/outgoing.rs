@@ -33,7 +33,8 @@ pub struct PushedBytes {
 }
 
 impl Store {
-    /// Opens a block for a push. Returns `None` if it is neither staged nor stored.
+    /// Opens a block for a push. Returns `None` unless it is staged, or is stored with that size
+    /// and can be opened.
     pub fn push_source(&self, block: Block) -> Option<PushSource> {
         if let Some(staged) = self.shared.staged.get(block.hash) {
             return Some(PushSource(Source::Staged(staged)));
@@ -44,20 +45,22 @@ impl Store {
 }
 
 impl PushSource {
-    /// Returns the bytes of a piece. Only a staged block has shards.
+    /// Returns the bytes that travel for a piece. A shard can come only from a staged block, so
+    /// asking a stored copy for one fails.
     pub async fn open(&self, piece: Piece) -> io::Result<PushedBytes> {
         match (&self.0, piece) {
             (Source::Staged(staged), Piece::Whole) => {
-                Ok(from_content(staged.content.clone(), staged.block.size))
+                Ok(stream_content(staged.content.clone(), staged.block.size))
             }
             (Source::Staged(staged), Piece::Shard(shard)) => {
                 let code = shard.code();
                 let shards = staged.shards(code).await?;
                 let file = &shards.files[shard.index()];
                 let block = staged.block;
+                // The label is left out, because the receiver computes it.
                 let label = Striping { block, code }.label(shard);
                 let units =
-                    from_content(file.content.clone(), file.block.size - label.len() as u64);
+                    stream_content(file.content.clone(), file.block.size - label.len() as u64);
 
                 let hashes = shards.hashes().into_iter();
                 let head: Bytes = hashes.flat_map(|ContentHash(bytes)| bytes).collect();
@@ -66,7 +69,7 @@ impl PushSource {
                     chunks: stream::iter([Ok(head)]).chain(units.chunks).boxed(),
                 })
             }
-            (Source::Stored(reader), Piece::Whole) => Ok(from_copy(reader.clone())),
+            (Source::Stored(reader), Piece::Whole) => Ok(stream_copy(reader.clone())),
             (Source::Stored(_), Piece::Shard(_)) => Err(io::ErrorKind::NotFound.into()),
         }
     }
@@ -77,7 +80,7 @@ impl PushSource {
             return std::future::pending().await;
         };
         let mut has_ended = staged.has_ended.subscribe();
-        // The sender is in the block, so it outlives this.
+        // The wait cannot fail, because `staged` owns the channel's sender.
         drop(has_ended.wait_for(|has_ended| *has_ended).await);
     }
 }
@@ -90,7 +93,7 @@ fn chunks(length: u64) -> BoxStream<'static, io::Result<(u64, usize)>> {
 }
 
 /// Streams the first `length` bytes of a staged file.
-fn from_content(content: Content, length: u64) -> PushedBytes {
+fn stream_content(content: Content, length: u64) -> PushedBytes {
     let read = move |(start, length): (u64, usize)| {
         let content = content.clone();
         async move { content.read(start..start + length as u64).await }
@@ -100,7 +103,7 @@ fn from_content(content: Content, length: u64) -> PushedBytes {
 }
 
 /// Streams a stored copy, which is verified meanwhile.
-fn from_copy(reader: BlockReader) -> PushedBytes {
+fn stream_copy(reader: BlockReader) -> PushedBytes {
     let length = reader.size();
     let file = match reader {
         BlockReader::Inline(bytes) => {

@@ -116,8 +116,9 @@ impl Store {
             .map_err(ReceiveError::Local)?
         {
             self.received(chunk.len());
-            let lacking = hash_count * HASH - head.len();
-            head.extend_from_slice(&chunk.split_to(lacking.min(chunk.len())));
+            // Fill `head` first. `split_to` removes those bytes from the chunk.
+            let lacking_in_head = hash_count * HASH - head.len();
+            head.extend_from_slice(&chunk.split_to(lacking_in_head.min(chunk.len())));
             upload.write(chunk).await.map_err(ReceiveError::Local)?;
         }
         if upload.size() != body_length {
@@ -131,13 +132,14 @@ impl Store {
                 _block: None,
             });
         };
-        let hashes = head.as_chunks().0.iter().copied().map(ContentHash);
+        let (hashes, _remainder) = head.as_chunks::<HASH>();
+        let hashes = hashes.iter().copied().map(ContentHash);
         self.store_shard(from, pushed, shard, hashes.collect(), upload)
             .await
     }
 
-    /// Stores the file of a shard, whose units are in `upload`, and lists it as that shard.
-    /// `hashes` are those of all shards.
+    /// Appends the label to the units of a shard in `upload`, verifies and stores that file, and
+    /// lists it as the shard. `hashes` are those of all shards, as the node `from` has sent them.
     async fn store_shard(
         &self,
         from: NodeId,
@@ -159,6 +161,8 @@ impl Store {
             _file: file,
             _block: Some(BlockGuard::new(&self.shared, pushed.hash)),
         };
+        // The task owns the guards, so they last until the shard is listed, even if the caller
+        // gives up.
         let listing = run_to_end(async move {
             let listing = store.list_pushed_shard(pushed.hash, shard, hashes, from);
             listing.await.map_err(io::Error::other)?;
@@ -167,7 +171,8 @@ impl Store {
         listing.await.flatten().map_err(ReceiveError::Local)
     }
 
-    /// Stores the bytes of `upload`, if they have that `hash`.
+    /// Stores the bytes of `upload`, or fails unless they have that `hash`. Counts them in the
+    /// traffic as kept or as wrong.
     async fn store_verified(
         &self,
         upload: Upload,

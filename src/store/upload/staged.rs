@@ -53,8 +53,9 @@ impl StagedBlocks {
         blocks.get(&hash).map(|(block, _)| Arc::clone(block))
     }
 
-    /// Returns the bytes of a staged block that is small enough for the database.
-    pub(crate) fn small(&self, hash: ContentHash) -> Option<Bytes> {
+    /// Returns the bytes of a staged block, if it is small enough for the database. Such a block is
+    /// in memory, so this does not block.
+    pub(crate) fn read_small(&self, hash: ContentHash) -> Option<Bytes> {
         let staged = self.get(hash)?;
         let size = staged.block.size;
         if size > INLINE_MAX as u64 {
@@ -73,8 +74,9 @@ impl Staged {
             .entry(new.block.hash)
             .or_insert_with(|| (Arc::clone(&new), 0));
         *uploads += 1;
-        // The earlier block is useless if the store was reopened since, or has failed to store it.
-        // The new block then takes its place, for the earlier uploads too.
+        // If an earlier upload has staged these bytes, `listed` is its block. That is useless if
+        // the store was reopened since, or has failed to store it. The new block then takes its
+        // place, for the earlier uploads too.
         if listed.generation != new.generation || matches!(listed.stored.get(), Some(Err(_))) {
             listed.has_ended.send_replace(true);
             *listed = Arc::clone(&new);
@@ -99,6 +101,7 @@ impl Staged {
 }
 
 impl Drop for Staged {
+    /// Ends one upload of the block. After the last one, the block is no longer staged.
     fn drop(&mut self) {
         let hash = self.0.block.hash;
         let mut blocks = self.0.shared.staged.0.lock();
@@ -137,6 +140,7 @@ impl StagedBlock {
     async fn store(self: &Arc<Self>) -> io::Result<()> {
         let this = Arc::clone(self);
         let storing = async move {
+            // The lock is held during the attempt, so later calls wait for its result.
             let mut complete = this.complete.lock().await;
             if let Some(complete) = complete.take() {
                 let result = complete.store().await;
@@ -150,14 +154,17 @@ impl StagedBlock {
         }
         match self.stored.get() {
             Some(Ok(_)) => Ok(()),
+            // An `io::Error` cannot be cloned.
             Some(Err(error)) => Err(io::Error::new(error.kind(), error.to_string())),
+            // The first call was for a small block, and was dropped halfway.
             None => Err(io::Error::other(
                 "an earlier write of this block was cancelled",
             )),
         }
     }
 
-    /// Returns the block's shards for `code`. The first caller computes and checks them.
+    /// Returns the block's shards for `code`. The first caller computes and checks them, and later
+    /// ones get the same result, even if that is a failure.
     pub(super) async fn shards(self: &Arc<Self>, code: Code) -> io::Result<Arc<Shards>> {
         let mut by_code = self.shards.lock().await;
         let shards = match by_code.get(&code) {
@@ -170,7 +177,7 @@ impl StagedBlock {
 }
 
 impl Store {
-    /// Returns whether a block is staged, but has not been stored from there.
+    /// Returns whether a block is staged, and that staged block has not been stored successfully.
     pub fn is_only_staged(&self, hash: ContentHash) -> bool {
         let Some(staged) = self.shared.staged.get(hash) else {
             return false;
@@ -179,7 +186,8 @@ impl Store {
     }
 
     /// Stores a piece of a staged block, so that it is durable with the next commit that refers to
-    /// it. Does nothing if the block is not staged.
+    /// it. Does nothing if the block is not staged at the time of this call. The future keeps the
+    /// block, so the upload may end before that is awaited.
     pub fn store_staged(
         &self,
         hash: ContentHash,
@@ -197,8 +205,9 @@ impl Store {
             let shards = staged.shards(shard.code()).await?;
             shards.guard(&staged.shared, hash);
             shards.files[shard.index()].store().await?;
-            let me = store.identity().id;
-            let listing = store.list_pushed_shard(hash, shard, shards.hashes(), me);
+            // This node has computed the shards itself.
+            let witness = store.identity().id;
+            let listing = store.list_pushed_shard(hash, shard, shards.hashes(), witness);
             listing.await.map_err(io::Error::other)
         }
     }

@@ -41,13 +41,16 @@ fn stripe_of(blob: BlobId) -> usize {
 }
 
 impl ChangedStripes {
-    /// Notes that the record of `blob` has changed from `old` to `new`. The change also counts for
-    /// the settings of its bucket.
+    /// Notes that the record of `blob` has changed from `old` to `new`. If it is in a bucket, notes
+    /// that the bucket has changed too.
     pub(crate) fn on_record_changed(&mut self, blob: BlobId, old: Option<&Record>, new: &Record) {
         self.0.insert(stripe_of(blob));
+        // If the new record does not name its bucket, the old one may.
         let place = new.place().or_else(|| old?.place());
-        if let (Some((bucket, _)), Some(owner)) = (place, blob.owner()) {
-            self.0.insert(stripe_of(BlobId::of_key(owner, bucket, "")));
+        if let (Some((bucket, _key)), Some(owner)) = (place, blob.owner()) {
+            // The record of its settings, which has the empty key, stands for the bucket.
+            let settings = BlobId::of_key(owner, bucket, "");
+            self.0.insert(stripe_of(settings));
         }
     }
 }
@@ -75,7 +78,8 @@ impl Revisions {
 }
 
 impl Store {
-    /// Returns the present moment. Take it before the reads that it is to cover.
+    /// Returns the present moment, to ask later whether something has changed since. Call this
+    /// before reading, so that a change during the read is noticed too.
     pub fn revision(&self) -> Revision {
         Revision {
             generation: self.generation(),

@@ -397,7 +397,7 @@ impl Committer {
         }
         for disk in &outcome.filled {
             if let Some(disk) = self.shared.online_disk(*disk) {
-                disk.chores.lock().has_files = true;
+                disk.chores.lock().may_have_files = true;
             }
         }
     }

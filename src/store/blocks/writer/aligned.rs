@@ -17,6 +17,8 @@ impl AlignedBuffer {
     /// Creates an empty buffer with aligned room for `capacity` bytes.
     pub(crate) fn with_capacity(capacity: usize) -> Self {
         let mut memory = Vec::<u8>::with_capacity(capacity + PAGE);
+        // Fill the memory up to its first page boundary, so that the real bytes begin there.
+        // `align_offset` may give up and return `usize::MAX`, hence the `min`.
         let padding = memory.as_ptr().align_offset(PAGE).min(PAGE);
         memory.extend_from_slice(&[0; PAGE][..padding]);
         Self { memory, padding }

@@ -69,7 +69,8 @@ impl Appender {
         Self::start_with(shared, first, |_| Ok(None))
     }
 
-    /// Begins a block with the bytes `first`, in the file that `create` returns.
+    /// Begins a block with the bytes `first`, in the file that `create` returns. If that returns
+    /// `None`, the bytes are only hashed.
     fn start_with(
         shared: &Arc<Shared>,
         first: Bytes,
@@ -92,6 +93,7 @@ impl Appender {
     /// to write `buffers` to it. They must be all bytes so far. Later buffers follow them there.
     pub(crate) async fn begin_file(&mut self, buffers: Vec<Bytes>) -> io::Result<()> {
         let mut state = self.wait_for_job().await?;
+        // The buffers are hashed already, so the job gets no new bytes.
         self.start_job(Bytes::new(), move |shared| {
             state.written = Some(PartialFile::with_buffers(shared, buffers)?);
             Ok(state)
@@ -119,7 +121,7 @@ impl Appender {
             let mut state = prepare(&shared)?;
             state.hasher.update(&buffer)?;
             if let Some(written) = state.written {
-                state.written = Some(written.append_anywhere(&shared, &buffer)?);
+                state.written = Some(written.append_or_relocate(&shared, &buffer)?);
             }
             Ok(state)
         }));
@@ -167,7 +169,8 @@ impl Hashed {
     /// Durably gives the file the hash of its bytes as its name. If that fails, copies the block to
     /// another disk and tries again. Returns the block's row, which the caller must queue.
     ///
-    /// A block without a file gets one with its `buffers`.
+    /// If the block has no file yet, one is first written from `buffers`, which must be all its
+    /// bytes. Otherwise `buffers` is ignored.
     pub(crate) async fn place(
         self,
         shared: &Arc<Shared>,
@@ -190,6 +193,8 @@ impl Hashed {
                 Ok(row) => return Ok(row),
                 Err(error) => error,
             };
+            // The block is complete, so the next disk needs room for no more bytes. The loop ends
+            // when no disk is left to try.
             let relocation = shared.run_blocking(move |shared| written.relocate(shared, 0, error));
             written = relocation.await?;
         }
@@ -209,13 +214,13 @@ impl PartialFile {
         let size = buffers.iter().map(|buffer| buffer.len() as u64).sum();
         let mut written = Self::create(shared, size)?;
         for buffer in buffers {
-            written = written.append_anywhere(shared, &buffer)?;
+            written = written.append_or_relocate(shared, &buffer)?;
         }
         Ok(written)
     }
 
     /// Appends a buffer to the file. If that fails, moves the file to another disk and tries again.
-    fn append_anywhere(mut self, shared: &Shared, buffer: &Bytes) -> io::Result<Self> {
+    fn append_or_relocate(mut self, shared: &Shared, buffer: &Bytes) -> io::Result<Self> {
         while let Err(error) = self.append(shared, buffer) {
             self = self.relocate(shared, buffer.len() as u64, error)?;
         }
@@ -253,6 +258,7 @@ impl PartialFile {
         let copied = shared.on_any_disk(size, &mut tried, |disk| self.copy_to(shared, disk));
         match copied {
             Ok(Some(copy)) => Ok(Self { tried, ..copy }),
+            // The bytes could not be read back, or no disk took them.
             Ok(None) | Err(_) => Err(error),
         }
     }
