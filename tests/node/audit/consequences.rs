@@ -45,6 +45,27 @@ fn what_a_command_names_is_shown_and_needs_no_confirmation() {
 }
 
 #[test]
+fn a_longer_retention_in_governance_mode_still_ends_the_compliance_mode() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    node.write("/vault/a", b"a");
+    let versioning = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
+    done(s3(&node, ROOT, "PUT /vault?versioning", versioning));
+    let retention = |mode: &str, days: u32| {
+        format!(
+            "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule>\
+             <DefaultRetention><Mode>{mode}</Mode><Days>{days}</Days></DefaultRetention>\
+             </Rule></ObjectLockConfiguration>"
+        )
+    };
+    for body in [retention("COMPLIANCE", 30), retention("GOVERNANCE", 90)] {
+        done(s3(&node, ROOT, "PUT /vault?object-lock", &body));
+    }
+    let trail = node.read("/-/audit").text();
+    assert!(trail.contains("ends the compliance mode"), "{trail}");
+}
+
+#[test]
 fn a_file_that_lacks_a_password_lifts_it_only_with_a_confirmation() {
     let _world = virtual_time();
     let node = Node::locked();

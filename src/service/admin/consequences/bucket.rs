@@ -6,8 +6,9 @@ use gossip_cdn_protocol::model::bucket::lifecycle::Rule;
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use gossip_cdn_protocol::model::grant::policy::Policy;
 use gossip_cdn_protocol::model::object::archive::Versioning;
-use gossip_cdn_protocol::model::object::lock::{DefaultRetention, LockMode};
+use gossip_cdn_protocol::model::object::lock::LockMode;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
+use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::rfc3339;
 
 use super::site::site_facts;
@@ -160,10 +161,13 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
     // the owner's defaults unless the bucket sets them.
     let keeps_versions = *versioning == Some(Versioning::Enabled);
     let retention = lock.and_then(|lock| lock.default_retention);
+    let retention_days = retention.map_or(0, |retention| retention.period.days());
+    let is_compliance = retention.is_some_and(|retention| retention.mode == LockMode::Compliance);
     let trash = trash.or(owner.trash).unwrap_or_default();
     for (what, strength) in [
         ("versioning", keeps_versions.into()),
-        ("default retention", retention.map_or(0, strength_of)),
+        ("default retention", retention_days),
+        ("compliance mode of the retention", is_compliance.into()),
         ("trash", trash.seconds()),
         ("encryption", encryption.unwrap_or(owner.encrypts).into()),
     ] {
@@ -171,15 +175,6 @@ pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketCon
         facts.add(Kind::Safeguard(strength), Topic::Protection, ALL_KEYS, text);
     }
     facts.list
-}
-
-/// Returns a number by which to compare retentions: their days, doubled in compliance mode. So a
-/// change from compliance to governance for the same period counts as a reduction.
-fn strength_of(retention: DefaultRetention) -> u64 {
-    match retention.mode {
-        LockMode::Governance => retention.period.days(),
-        LockMode::Compliance => retention.period.days() * 2,
-    }
 }
 
 impl Facts<'_> {
@@ -263,10 +258,10 @@ impl Facts<'_> {
             form: _,
         } = rule;
         let deleted = [
-            days.map(|days| format!("files after {days} days")),
+            days.map(|days| format!("files after {}", counted(days, "day"))),
             date.map(|date| format!("files from {}", rfc3339(date))),
-            noncurrent_days.map(|days| format!("earlier versions after {days} days")),
-            upload_days.map(|days| format!("unfinished uploads after {days} days")),
+            noncurrent_days.map(|days| format!("earlier versions after {}", counted(days, "day"))),
+            upload_days.map(|days| format!("unfinished uploads after {}", counted(days, "day"))),
             (*removes_markers == Some(true)).then(|| "lone delete markers".to_owned()),
         ];
         let deleted = Vec::from_iter(deleted.into_iter().flatten()).join(" and ");
