@@ -189,10 +189,11 @@ async fn authenticate(
     let request = &access.request;
     let digest = Sha256Digest(Sha256::digest(&body).into()).to_string();
     // Without this header, `s3s` hashes the body itself. With it, the signature covers the header
-    // instead of the body, so the two must match, unless the body is empty.
+    // instead of the body, so the two must match. Otherwise somebody could strip a policy from it.
+    let is_unsigned_and_empty = |signed: &str| signed == "UNSIGNED-PAYLOAD" && body.is_empty();
     let covers_body = request
         .header("x-amz-content-sha256")
-        .is_none_or(|signed| signed == digest || body.is_empty());
+        .is_none_or(|signed| signed == digest || is_unsigned_and_empty(signed));
     if !validation::has_v4_authorization(request) || !covers_body {
         return Err(api_error!(
             AccessDenied,
