@@ -63,7 +63,7 @@ fn terms_of(statement: &Statement, written: &Value) -> String {
     };
     if statement.excludes_resources {
         terms += &format!(" on all but {}", listed("NotResource").join(", "));
-    } else {
+    } else if !listed("Resource").is_empty() {
         terms += &format!(" on {}", listed("Resource").join(", "));
     }
     if !statement.conditions.is_empty() {
