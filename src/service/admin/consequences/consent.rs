@@ -48,7 +48,7 @@ pub struct Consent {
 
 impl Naming {
     /// Returns whether a request of this kind obviously asks for `consequence`, which then needs no
-    /// confirmation. Every request asks for what it adds or changes. Only a removal can be an
+    /// confirmation. Most requests ask for what they add or change. Then only a removal can be an
     /// unexpected side effect, and the kinds differ in which removals they ask for.
     fn names(self, consequence: &Consequence) -> bool {
         // A removal is recognised by its effect: removing a restriction exposes something, and
@@ -60,9 +60,6 @@ impl Naming {
             Effect::Ends
         };
         let is_removal = consequence.effect == effect_of_removal;
-        if !is_removal {
-            return true;
-        }
         let unexpected_removals: &[Topic] = match self {
             Self::Nothing => return false,
             Self::Everything => &[],
@@ -70,7 +67,7 @@ impl Naming {
             Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny],
             Self::File => &[Topic::Link, Topic::Guard, Topic::Deny, Topic::SiteName],
         };
-        !unexpected_removals.contains(&consequence.topic)
+        !(is_removal && unexpected_removals.contains(&consequence.topic))
     }
 }
 
