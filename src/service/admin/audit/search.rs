@@ -83,7 +83,8 @@ impl Service {
             // These texts sort like the times that they stand for.
             let period = rfc3339(query.since)..rfc3339(query.until);
             let mut latest_first = gaps_of_full_sections(&batches);
-            latest_first.retain(|gap| period.contains(&gap.time));
+            // Such a gap covers all time before it, so it may lie after the end of the period.
+            latest_first.retain(|gap| period.start <= gap.time);
             let mut unreadable = 0;
             for batch in batches.iter().filter(|batch| batch.last >= query.since) {
                 // The search keeps one entry beyond the limit, to know whether there are more.
