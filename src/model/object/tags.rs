@@ -28,7 +28,7 @@ impl Tags {
             if !is_valid || tags.0.contains_key(&key) {
                 return Err(format!(
                     "A tag has a unique key of 1 to {MAX_KEY} characters, and a value of at most \
-                     {MAX_VALUE}."
+                     {MAX_VALUE}. Neither may have a control character."
                 ));
             }
             tags.0.insert(key, value);
