@@ -28,8 +28,11 @@ pub(crate) struct Uploaded {
 }
 
 impl Blocks {
-    /// Returns where the bytes of an upload to `target` go while they arrive. They go to memory if
-    /// they will be pushed to other nodes, and to a file if this node is sure to keep them.
+    /// Returns where the bytes of an upload to `target` go while they arrive.
+    ///
+    /// They go to memory if there are other nodes to push them to. They go to a file if this node
+    /// is sure to store them: it is alone, it keeps every block, or the log does not order the
+    /// write (see [`LocalBlock::uploaded`]).
     pub(crate) fn staging_for(&self, target: Target) -> Staging {
         if self.driver.is_alone() {
             Staging::InFile
@@ -70,9 +73,9 @@ impl LocalBlock {
 
     /// Notes that a write with this block has succeeded.
     ///
-    /// If the write only repeats an earlier one, it may have made no record or pin that keeps the
-    /// block. So the block is then saved here, because the nodes of the first attempt may be gone
-    /// with their copies.
+    /// A write that only repeats an earlier one may have made no record or pin that keeps the
+    /// block. The nodes of the first attempt may also be gone with their copies. So after a repeat,
+    /// this node saves the block itself.
     pub(crate) async fn on_written(&mut self, written: &Written) {
         let Self::Uploaded(uploaded) = self else {
             return;
@@ -98,8 +101,8 @@ impl Uploaded {
 }
 
 impl Drop for Uploaded {
-    /// Makes placement decide later where the block belongs, unless a write has told it of the
-    /// block.
+    /// Asks placement to decide later where the block belongs. That is needed only if no write has
+    /// made the block known to placement.
     fn drop(&mut self) {
         if !self.is_known_to_placement {
             let Blocks { driver, tasks, .. } = &self.blocks;

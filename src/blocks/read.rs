@@ -180,7 +180,7 @@ impl Reader {
     ) -> Result<Opened, Error> {
         match self.open_intact(file, segment, local_copy, range).await {
             Err(Error::NoHolder) => {
-                let stored_range = plain::first_needed(segment, range);
+                let stored_range = plain::first_stored_range(segment, range);
                 let source = Box::pin(self.open_combined(segment.block, stored_range)).await?;
                 Ok(Opened::miss(source))
             }
@@ -226,7 +226,7 @@ impl Reader {
         // Ask each live member only once, and never this node.
         let mut seen = BTreeSet::from([own_id]);
         members.retain(|member| member.state.is_live() && seen.insert(member.id));
-        Ok(self.remote(block, members))
+        Ok(self.remote_block(block, members))
     }
 
     /// Opens an intact copy of one block of `file`, at this node or at another one. `local_copy` is
@@ -240,7 +240,7 @@ impl Reader {
     ) -> Result<Opened, Error> {
         let driver = &self.blocks().driver;
         let missing = Missing::new(segment.block, file.key);
-        let offset = plain::first_needed(segment, range).start;
+        let offset = plain::first_stored_range(segment, range).start;
 
         // If the block is missing and not every node keeps everything, fetch it into the cache if
         // that is worthwhile, or else stream it from a replica. If both fail, go on below.
@@ -249,7 +249,7 @@ impl Reader {
                 .likely_holders(missing.hash, missing.size, file.writer)
                 .await?
         {
-            if self.is_to_be_cached(segment, range).await? {
+            if self.count_read_and_decide_to_cache(segment, range).await? {
                 let caching = self.open_stored(missing.clone(), None, offset);
                 if let Ok(Ok(opened)) = timeout(CACHE_TIMEOUT, caching).await {
                     return Ok(opened);
@@ -276,7 +276,7 @@ impl Reader {
 
     /// Counts a read of `range` in a block that is not here, and returns whether the whole block
     /// should be fetched into this node.
-    pub async fn is_to_be_cached(
+    pub async fn count_read_and_decide_to_cache(
         &self,
         segment: Segment,
         range: &Range<u64>,
@@ -339,8 +339,8 @@ impl Reader {
         replicas: Vec<Member>,
         range: &Range<u64>,
     ) -> Option<Opened> {
-        let stored_range = plain::first_needed(segment, range);
-        let opening = RemoteReader::open(self.remote(segment.block, replicas), &stored_range);
+        let stored_range = plain::first_stored_range(segment, range);
+        let opening = RemoteReader::open(self.remote_block(segment.block, replicas), &stored_range);
         let fetching = async {
             sleep(HOLDER_TIMEOUT).await;
             let is_worth_fetching = demand::is_substantial(segment, range)
@@ -373,8 +373,8 @@ impl Reader {
         holders: Vec<Member>,
         range: &Range<u64>,
     ) -> Result<Opened, Error> {
-        let block = self.remote(segment.block, holders);
-        let stored_range = plain::first_needed(segment, range);
+        let block = self.remote_block(segment.block, holders);
+        let stored_range = plain::first_stored_range(segment, range);
         let reader = RemoteReader::open(block, &stored_range)
             .await
             .map_err(|_| Error::NoHolder)?;
@@ -392,7 +392,7 @@ impl Reader {
     }
 
     /// Returns a reader that asks `holders` for ranges of `block`.
-    pub fn remote(&self, block: Block, holders: Vec<Member>) -> RemoteBlock {
+    pub fn remote_block(&self, block: Block, holders: Vec<Member>) -> RemoteBlock {
         let Connections {
             blocks,
             peers,

@@ -3,8 +3,8 @@
 //! 1. An upload of one block stays at this node until its write, which brings the block along.
 //! 2. Of a longer one, each block is sent on as a part as soon as it is complete. So this node
 //!    needs room for only a few blocks, and the client is slowed down if the other nodes lag.
-//! 3. The digests of the whole file are computed only if the caller asks for them, beside the
-//!    storing of its blocks.
+//! 3. The digests of the whole file are computed only if the caller asks for them. That happens
+//!    while its blocks are being stored.
 //! 4. Each block takes its places in the node's write queue before it is stored, and keeps them
 //!    until its write is decided.
 

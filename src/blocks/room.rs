@@ -60,9 +60,9 @@ impl Blocks {
     /// Reserves `bytes` for the upload of a block from the trash. If the disk is full, tries again
     /// up to [`CHECKS`] times, and then returns the error.
     ///
-    /// Unlike [`Self::await_room`], this waits even if the store expects no room. The earlier
-    /// blocks of the restore may be second copies of stored ones, and then free their room once
-    /// they are written.
+    /// Unlike [`Self::await_room`], this waits even if the store expects no room. A restore uploads
+    /// blocks that the store may still have. Each such duplicate takes room only until it is
+    /// written, so the earlier blocks of the same restore may soon free theirs.
     pub(crate) async fn book_for_restore(
         &self,
         upload: &mut Upload,

@@ -125,10 +125,12 @@ pub fn authorities_in(pem: &str) -> Option<RootCertStore> {
 
 impl Names {
     /// Chooses the names that an origin gets in `Host` and in TLS when a visitor asks for `url`.
-    pub(crate) fn new(config: &OriginConfig, url: &PublicUrl, is_for_proxy_rule: bool) -> Self {
-        // A mirror, and the target of a proxy rule, get the name in their own URL instead of the
-        // visitor's. `None` stands for that name.
-        let uses_own_name = config.is_mirror || is_for_proxy_rule;
+    ///
+    /// The configured names come first. Otherwise the origin gets the visitor's name, unless it is
+    /// a mirror or `prefers_own_name` is set. It then gets the name in its own URL.
+    pub(crate) fn new(config: &OriginConfig, url: &PublicUrl, prefers_own_name: bool) -> Self {
+        let uses_own_name = config.is_mirror || prefers_own_name;
+        // `None` stands for the name in the origin's own URL.
         let host = match &config.host {
             Some(host) => Some(host.clone()),
             None if uses_own_name => None,

@@ -332,10 +332,12 @@ impl Entries {
             .cloned()
     }
 
-    /// Finds the inline body of `entry` in the disk item of the URL `key`. Returns `None` if the
-    /// body is not inline, or if finding it would block. Also returns `None` unless `entry` is the
-    /// only entry in that item, because [`Self::read_inline`] takes the body from the end of the
-    /// item.
+    /// Finds the inline body of `entry` in the disk item of the URL `key`. Returns `None` if:
+    ///
+    /// - the body is not inline;
+    /// - finding it would block; or
+    /// - the item has any other entry, because [`Self::read_inline`] takes the body from the end of
+    ///   the item.
     pub(crate) fn locate_inline(&self, key: Id, entry: &Entry) -> Option<InlineBody> {
         let Body::Inline(bytes, id) = &entry.body else {
             return None;

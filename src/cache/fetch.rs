@@ -70,17 +70,16 @@ struct StoragePlan {
 }
 
 impl Fetched {
-    /// Reads the body of a response that no client reads, if it would not be stored otherwise.
-    /// Gives up when the body is too large for the cache, or after [`MAX_BACKGROUND`].
+    /// Takes the place of a client that has gone: reads a body that the cache can store only as a
+    /// whole. Gives up when the body is too large for the cache, or after [`MAX_BACKGROUND`].
     async fn complete_without_client(self, entries: &Entries) {
         // Without a subscription, no body is arriving for the cache.
         let Self::Entry(entry, Some(mut subscription), _) = self else {
             return;
         };
 
-        // A download without readers soon stops. A resumable body can be completed later by range
-        // requests, but any other is stored only as a whole, so it is read here in place of a
-        // client.
+        // A download without readers soon stops. That does no harm to a resumable body, because
+        // range requests can complete it later.
         let needs_reader = entry.slices().is_some_and(|slices| !slices.is_resumable());
         if !needs_reader {
             return;
@@ -110,7 +109,7 @@ impl Fetch {
         let entries = Arc::clone(&self.request.cache().entries);
         let abandoned = async {
             requester.closed().await;
-            flight.abandoned().await;
+            flight.until_no_followers().await;
             // A fetch in the background is never cancelled.
             if flight.is_in_background() {
                 pending::<()>().await;

@@ -100,7 +100,7 @@ impl Flight {
     }
 
     /// Waits until no other request waits for this fetch.
-    pub(crate) async fn abandoned(&self) {
+    pub(crate) async fn until_no_followers(&self) {
         self.result.closed().await;
     }
 

@@ -197,7 +197,7 @@ impl Request {
             biased;
             // The sender is dropped without a result only if the fetch's task has ended early.
             result = receiver => result.unwrap_or(Err(CacheError::Truncated)),
-            stale = self.give_up_when_slow(&flight, stored) => {
+            stale = self.fall_back_when_slow(&flight, stored) => {
                 return Ok(self.reply(stale?, None, Status::IN_PLACE_OF_ERROR).await?);
             }
         };
@@ -216,7 +216,7 @@ impl Request {
     ///   may replace an error. Returns that entry.
     /// - The origin is at its limit, and the request comes from a node that has a stale response of
     ///   its own. Fails with [`CacheError::Overloaded`], so that the sender uses that one.
-    async fn give_up_when_slow<'e>(
+    async fn fall_back_when_slow<'e>(
         &self,
         flight: &Flight,
         stored: Option<&'e Arc<Entry>>,
@@ -303,7 +303,7 @@ impl Request {
         let result = tokio::select! {
             biased;
             result = flight.wait() => result,
-            stale = self.give_up_when_slow(flight, stored) => {
+            stale = self.fall_back_when_slow(flight, stored) => {
                 return Ok(self.reply(stale?, None, Status::IN_PLACE_OF_ERROR).await?);
             }
         };

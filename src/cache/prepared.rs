@@ -26,7 +26,7 @@ struct PreparedHit {
     clock: NetworkClock,
     body: InlineBody,
     /// The latest purge when the entry was known not to be purged.
-    purges: PurgeNumber,
+    latest_purge: PurgeNumber,
     /// From its preparation to the end of its lifetime.
     fresh: Range<WallTime>,
     /// Its age at the start of `fresh`, in milliseconds.
@@ -44,7 +44,7 @@ impl Request {
         }
         // Read the number of the latest purge before `is_purged`. A purge in between then has a
         // higher number, and makes the response outdated.
-        let purges = cache.purges.read().number();
+        let latest_purge = cache.purges.read().number();
         if self.is_purged(entry) {
             return None;
         }
@@ -53,7 +53,7 @@ impl Request {
             origin: Arc::clone(&self.origin),
             clock: self.worker.service.clock(),
             body: cache.entries.locate_inline(self.key, entry)?,
-            purges,
+            latest_purge,
             fresh: now..entry.head.fresh_until(now),
             age: entry.head.age(now),
         }))
@@ -63,7 +63,7 @@ impl Request {
 impl BodySource for PreparedHit {
     fn is_current(&self) -> bool {
         self.fresh.contains(&self.clock.now())
-            && self.cache.purges.read().number() == self.purges
+            && self.cache.purges.read().number() == self.latest_purge
             && self.cache.entries.touch_inline(&self.body)
     }
 

@@ -231,9 +231,10 @@ impl Request {
         }
     }
 
-    /// Sends a request with `Upgrade` among its `headers`. Returns the origin's response, and the
-    /// connection if it has agreed. Fails if it switches to a protocol that was not offered.
-    pub(crate) async fn upgrade(
+    /// Sends a request with `Upgrade` among its `headers`, and returns the origin's response. If
+    /// the origin agrees, also returns the connection. Fails if the origin switches to a protocol
+    /// that was not offered.
+    pub(crate) async fn request_upgrade(
         &self,
         headers: &HeaderMap,
         body: Option<Upload>,
@@ -265,8 +266,9 @@ impl Request {
 
     /// Chooses the names that the origin gets in `Host` and in TLS when a visitor asks for `url`.
     fn names(&self, url: &PublicUrl) -> Names {
-        let is_for_proxy_rule = self.terms.target.is_some();
-        Names::new(&self.origin.config, url, is_for_proxy_rule)
+        // The target of a proxy rule gets the name in its own URL.
+        let prefers_own_name = self.terms.target.is_some();
+        Names::new(&self.origin.config, url, prefers_own_name)
     }
 
     /// Runs `asking` when it gets its turn in `lane`. The origin's timeout includes the wait for

@@ -75,7 +75,7 @@ pub async fn serve(
     body: Payload,
 ) -> Result<HttpResponse, Problem> {
     refuse_loop(client.headers(), destination.name)?;
-    let tunnel = bypass::tunnel::protocol_of(client, destination.upgrades)?;
+    let tunnel = bypass::tunnel::requested_protocol(client, destination.upgrades)?;
     let visit = Visit {
         worker: &worker,
         destination: &destination,

@@ -351,9 +351,9 @@ async fn assume_role(client: Client, file: &str, role: &str) -> Result<Client, C
 
     let token = std::fs::read_to_string(file)
         .map_err(|error| CommandError::of_file("read", Path::new(file), &error))?;
-    // The token is as secret as a key, and must not cross the internet by plain HTTP. Only a client
-    // that has a key refuses such connections, so this one gets a placeholder. The placeholder is
-    // never sent: the token replaces it in the `Authorization` header.
+    // The token is as secret as a key, and must not cross the internet by plain HTTP. `with_key`
+    // limits a client to safe connections, so it is called with a placeholder. The request does not
+    // use that key: it sets its `Authorization` header to the bare token.
     let placeholder = Key {
         id: role.to_owned(),
         secret: Secret::new(token.trim()),

@@ -75,11 +75,11 @@ impl FromStr for Operand {
 
 impl Operand {
     /// Returns a client that can read this file, and the file's name for that client. Fails if the
-    /// operand is a folder. With `is_stale`, the client accepts outdated answers.
+    /// operand is a folder. With `accepts_stale`, the client accepts outdated answers.
     pub(crate) async fn into_reader(
         self,
         connection: Connection,
-        is_stale: bool,
+        accepts_stale: bool,
     ) -> Result<(Client, BlobName), CommandError> {
         match self {
             Self::Blob(name) => {
@@ -87,10 +87,10 @@ impl Operand {
                 let client = connection
                     .reader(std::slice::from_ref(&name), chosen_nodes)
                     .await?;
-                Ok((client.reading(is_stale), name))
+                Ok((client.reading(accepts_stale), name))
             }
             Self::Path(path) => {
-                let client = connection.client().await?.reading(is_stale);
+                let client = connection.client().await?.reading(accepts_stale);
                 if is_folder(&path.key) || path.is_only_folder(&client).await {
                     let why = format!("{path} is a folder; `gossip-cdn ls` lists its files");
                     return Err(CommandError::Usage(printable(&why)));

@@ -164,8 +164,8 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
 /// returns its path. The usual download would replace a name such as `.env` with [`safe_name`],
 /// because it does not trust the uploader.
 ///
-/// Returns `None` if the caller should use the usual download: if that keeps the name anyway, or if
-/// this one fails.
+/// Returns `None` if the name is safe as it is, or if this download fails. The caller then uses the
+/// usual download.
 async fn download_with_exact_name(
     screen: &Screen,
     client: &Client,

@@ -179,7 +179,7 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
     if arguments.dry_run {
         let mut buckets = Buckets::new();
         let counts = import.pass(Mode::DryRun, &mut buckets).await?;
-        import.report_incomplete_copies(&buckets);
+        import.report_collected_losses(&buckets);
         screen.note(&format!(
             "would copy {} of {} versions ({}), and change {}",
             counts.copied,
@@ -338,7 +338,7 @@ impl Import<'_> {
     /// Reports what the copies lack, and ends the import of each finished bucket. Fails if any
     /// bucket is unfinished.
     async fn finish(&self, buckets: Buckets) -> Result<(), CommandError> {
-        self.report_incomplete_copies(&buckets);
+        self.report_collected_losses(&buckets);
         let mut states = fetch_imports(&self.client).await?.imports;
         let mut unfinished = Vec::new();
         for (name, findings) in buckets {
@@ -363,7 +363,7 @@ impl Import<'_> {
     }
 
     /// Reports the losses that the passes have collected for each bucket, and clears them.
-    fn report_incomplete_copies(&self, buckets: &Buckets) {
+    fn report_collected_losses(&self, buckets: &Buckets) {
         for (name, findings) in buckets {
             for loss in findings.losses.take() {
                 self.report_loss(name, loss);

@@ -218,8 +218,10 @@ pub(crate) async fn drain(screen: &Screen, arguments: DrainArgs) -> Outcome {
 }
 
 /// Returns a client for the member that `word` names. That is `client` itself if it is connected to
-/// that member. Otherwise fails unless the member, and no other node, answers at its address and
-/// accepts a key that this machine has for it.
+/// that member.
+///
+/// Otherwise connects to the member's address. Fails if no node or another node answers there, or
+/// if this machine has no key that the member accepts.
 async fn client_of_member(client: Client, word: &str) -> Result<Client, CommandError> {
     let members = NamedMembers::fetch(&client).await?;
     let id = members.find(word)?;

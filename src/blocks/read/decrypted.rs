@@ -96,9 +96,9 @@ impl Decryption {
             };
             let plain = Bytes::from(result.map_err(io::Error::other)?);
             if !plain.is_empty() {
-                // Charge the plain bytes to the budget in place of the stored ones. If the budget
-                // is used up, return them uncharged: they are few then, because the stored chunks
-                // are small.
+                // Charge the plain bytes to the budget in place of the stored ones. While the
+                // budget is used up, `stored` yields only small chunks, so their plain bytes can go
+                // uncharged.
                 let charged = self.budget.charge(plain.clone(), plain.len());
                 return Ok(Some((charged.unwrap_or(plain), self)));
             }

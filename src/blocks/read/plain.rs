@@ -38,7 +38,7 @@ struct Decoder {
 ///
 /// Of a compressed block, that is the whole block if all plain bytes are wanted. Otherwise it is
 /// the seek table, which says where each compressed frame is.
-pub(super) fn first_needed(segment: Segment, range: &Range<u64>) -> Range<u64> {
+pub(super) fn first_stored_range(segment: Segment, range: &Range<u64>) -> Range<u64> {
     let decrypted = if !segment.is_compressed() {
         range.clone()
     } else if *range == (0..segment.plain.size) {

@@ -82,9 +82,10 @@ impl Reader {
             .upload_piece(block.hash, blocks.staging_for(target));
         blocks.book_for_restore(&mut upload, block.size).await?;
 
-        // As a plain segment, the block is read as it is stored: neither decrypted nor
-        // decompressed.
-        let mut chunks = Box::pin(self.open_removed(file, block.into())).await?;
+        // The upload needs the stored bytes. So describe the block as a segment without encryption
+        // or compression, which the reader leaves as it is.
+        let as_stored: Segment = block.into();
+        let mut chunks = Box::pin(self.open_removed(file, as_stored)).await?;
         while let Some(chunk) = upload.wait_for(chunks.next()).await.map_err(disk_error)? {
             let chunk = chunk.map_err(|_| Error::NoHolder)?;
             ticket.on_bytes(chunk.len());
@@ -110,7 +111,7 @@ impl Reader {
             return Ok(stream::empty().boxed_local());
         }
         let range = 0..segment.plain.size;
-        let stored_range = plain::first_needed(segment, &range);
+        let stored_range = plain::first_stored_range(segment, &range);
         let offset = 0;
         let source = if let Some(copy) = self.blocks().store.block(block.hash)?
             && let Ok(opened) = self

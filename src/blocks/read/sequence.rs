@@ -3,8 +3,8 @@
 //! 1. A read outlasts an overwrite. It guards the blocks that it has yet to read, and tells the
 //!    other nodes of those that are not here. They keep these for as long as the read makes
 //!    progress.
-//! 2. Those of the next blocks that are to be stored here are fetched meanwhile, each from its own
-//!    holders.
+//! 2. While one block is read, the next ones are fetched if this node is going to store them. Each
+//!    comes from its own holders.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -232,8 +232,8 @@ impl Progress {
         Ok(opened.source)
     }
 
-    /// Starts to fetch those of the next blocks that will be read in full and then stored, if the
-    /// cache has room for them.
+    /// Looks at the next [`READ_AHEAD`] blocks. Starts to fetch each one that will be read in full
+    /// and then stored, if the cache has room for it.
     async fn fetch_ahead(&self) -> Result<(), Error> {
         let reader = &self.reader;
         let store = &reader.blocks().store;

@@ -142,8 +142,8 @@ impl<'a> BlockWriter<'a> {
             return Ok(());
         }
 
-        // Take the seek table out of the encoding. `Plain` is left behind, and stays in force if
-        // the last arm returns early.
+        // Take the seek table out of the encoding, and leave `Plain` behind. That stays the
+        // encoding of a block which is not compressed.
         let table = match replace(&mut self.encoding, Encoding::Plain) {
             Encoding::Compressed(table) => Some(table),
             // Try to compress the first frame, if it is full. There is no seek table yet.
@@ -181,7 +181,7 @@ impl<'a> BlockWriter<'a> {
         Ok(())
     }
 
-    /// Stores the pending bytes as they are.
+    /// Appends the pending bytes without compressing them.
     async fn append_pending(&mut self) -> Result<(), Error> {
         for chunk in self.pending.take() {
             self.append(chunk).await?;
@@ -192,7 +192,8 @@ impl<'a> BlockWriter<'a> {
     /// Encrypts `bytes` if the block is encrypted, and stores them.
     async fn append(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         if let Some(encryption) = &mut self.encryption {
-            // Of a compressed block, the seek table hashes the plain bytes instead.
+            // The `bytes` of a compressed block are not its plain ones. The seek table computes the
+            // plain hash of such a block.
             if matches!(self.encoding, Encoding::Plain) {
                 encryption.plain_hasher.update(&bytes);
             }

@@ -1,4 +1,5 @@
-//! Asks an origin about a visitor's request, past the cache. Forward auth does that.
+//! Asks an origin about a visitor's request, without using the cache. Forward auth uses this to
+//! learn whether the visitor may pass.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -36,11 +36,13 @@ const SILENCE: ClientTimeout = ClientTimeout {
 /// The size of the buffer for each read from the origin's side of a tunnel, in bytes.
 const BUFFER: usize = 8 << 10;
 
-/// Returns the protocol of the tunnel that a client asks for: a WebSocket, or the first of its
-/// offers that is among `allowed`. Returns `None` for an ordinary request, which includes one for a
-/// WebSocket by another method than `GET`. Fails if the request asks for an allowed protocol, but
-/// cannot be followed by a tunnel.
-pub(crate) fn protocol_of(
+/// Returns the protocol of the tunnel that the request `client` asks for, or `None` if it is an
+/// ordinary request.
+///
+/// - A WebSocket is always allowed, but only a `GET` opens one.
+/// - Any other protocol must be among `allowed`, and the client's first such offer is chosen. Fails
+///   if no tunnel can follow the request.
+pub(crate) fn requested_protocol(
     client: &HttpRequest,
     allowed: &[String],
 ) -> Result<Option<HeaderValue>, Problem> {
@@ -54,8 +56,9 @@ pub(crate) fn protocol_of(
     };
 
     let is_small = forwarding::stated_length(headers).is_some_and(|length| length <= SMALL_BODY);
+    let has_connection_upgrade = client.head().upgrade();
     let is_possible = client.version() == Version::HTTP_11
-        && client.head().upgrade()
+        && has_connection_upgrade
         && client.method() != Method::HEAD
         && (is_small || !has_body(client));
     if !is_possible {
@@ -70,8 +73,8 @@ pub(crate) fn protocol_of(
 
 impl Request {
     /// Asks the origin to switch to `protocol`. If the origin agrees, relays the bytes between it
-    /// and the client, in both directions. Otherwise returns its response, and closes the
-    /// connection.
+    /// and the client, in both directions. Otherwise passes the origin's response on, and closes
+    /// the client's connection.
     pub(crate) async fn tunnel(
         &self,
         protocol: HeaderValue,
@@ -99,7 +102,7 @@ impl Request {
             (body, from_client)
         };
 
-        let (response, upgraded) = self.upgrade(&headers, body).await?;
+        let (response, upgraded) = self.request_upgrade(&headers, body).await?;
         // An origin that has not agreed has handled an ordinary request, which may have been a
         // write.
         let Some(upgraded) = upgraded else {

@@ -91,8 +91,8 @@ impl Worker {
             path: "/".to_owned(),
         };
         // A site that has no domain yet has no name to send either.
-        let uses_own_name = is_for_proxy_rule || url.name.is_empty();
-        let names = Names::new(&origin.config, &url, uses_own_name);
+        let prefers_own_name = is_for_proxy_rule || url.name.is_empty();
+        let names = Names::new(&origin.config, &url, prefers_own_name);
         send_probe(self, origin, &origin.servers[index], &names).await
     }
 }

@@ -103,8 +103,8 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
     if arguments.local {
         note_if_coded(screen, &client).await?;
     }
-    // A signature of a fixed text tells who the node is. Only this node can make it, so it also
-    // serves as the passphrase of the state that the node keeps at another S3 server.
+    // The signature of a fixed text tells who the node is. Only this node can make that signature,
+    // so it is also the passphrase for the progress that the uploader saves at another S3 server.
     let (attestation, signer) = sign(&client, ContentHash::of(STATE_PURPOSE)).await?;
     let run = Run {
         screen,
@@ -183,8 +183,8 @@ fn is_behind(status: &StatusResponse) -> bool {
     let Some(state) = status.unready else {
         return false;
     };
-    // A node reports only the first reason why it is not ready. It checks these reasons after all
-    // that concern its data, so any of them implies that the data is current.
+    // A node reports only the first reason why it is not ready. It checks its data before the
+    // reasons below, so a node that gives one of these has current data.
     let has_current_data = matches!(
         state,
         Unreadiness::WrongClock
@@ -387,8 +387,9 @@ impl Run<'_> {
 
     /// Records the time of a complete backup in the network. The backup is good even if that fails.
     async fn record_in_network(&self, manifest: &Manifest) {
-        // The request is a write, which would make a node without a log create one. That could keep
-        // it apart from other nodes, so such a node is not asked.
+        // A node without a log joins the first log that it meets. This write would make it create a
+        // log of its own, which could keep it apart from the other nodes. So such a node is not
+        // asked.
         let why = if self.has_log {
             let path = with_query("/-/backup/last", &[("time", Some(manifest.time.clone()))]);
             match self.client.perform(Method::PUT, &path).await {

@@ -83,8 +83,8 @@ impl<'a> RunLock<'a> {
         Ok(self.repository.put(&self.path(RUN), CONTENT).await?)
     }
 
-    /// Returns whether another run may be removing objects. Call it before [`Self::begin_pruning`],
-    /// after which it would find this run's own lock.
+    /// Returns whether another run may be removing objects. Call it before
+    /// [`Self::try_begin_pruning`], after which it would find this run's own lock.
     pub(super) async fn is_another_run_pruning(&self) -> Result<bool, CommandError> {
         let locks = self.repository.list(LOCKS).await?;
         Ok(locks.keys().any(|name| name.ends_with(PRUNE)))
@@ -92,7 +92,7 @@ impl<'a> RunLock<'a> {
 
     /// Announces that this run wants to remove objects, and returns whether it may. It may if the
     /// locks of all other runs are stale, and then removes these locks.
-    pub(super) async fn begin_pruning(&self) -> Result<bool, CommandError> {
+    pub(super) async fn try_begin_pruning(&self) -> Result<bool, CommandError> {
         self.is_pruning.set(true);
         self.repository.put(&self.path(PRUNE), CONTENT).await?;
         let locks = self.repository.list(LOCKS).await?;

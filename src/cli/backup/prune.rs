@@ -57,7 +57,7 @@ pub(super) async fn prune(
         // The locks show the runs that are under way. A run that has ended since the generations
         // were read has no lock any more, and shows only by the generation that it has added.
         let is_only_run =
-            lock.begin_pruning().await? && has_same_generations(place, &generations).await?;
+            lock.try_begin_pruning().await? && has_same_generations(place, &generations).await?;
         if !is_only_run {
             screen.note(
                 "another run has used this place just now, so a later run will free the space",

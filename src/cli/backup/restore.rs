@@ -48,7 +48,7 @@ impl RestoreSource {
                 .download_to
                 .unwrap_or_else(|| data.with_added_extension("download"));
             if matches!(source.backup.place, Place::Bucket(_)) {
-                mark_as_download(&download_dir)?;
+                create_download_folder(&download_dir)?;
             }
 
             // Fetch the dump of the database first. If it is damaged, the rest need not be
@@ -84,16 +84,17 @@ impl RestoreSource {
     /// Prints each file whose content the generation lacks, and returns whether there is any. Also
     /// returns true if the catalog is damaged.
     ///
-    /// `is_local` is the flag `--local` of the restore. `is_damaged` says whether the restore has
-    /// found damage. If so, each piece is verified; otherwise it only has to exist.
-    pub fn report_missing_files(&self, is_local: bool, is_damaged: bool) -> bool {
-        // With `--local`, at the backup or at the restore, missing contents are not an error.
+    /// `is_local` is the flag `--local` of the restore. If the restore `has_found_damage`, each
+    /// piece is verified; otherwise it only has to exist.
+    pub fn report_missing_files(&self, is_local: bool, has_found_damage: bool) -> bool {
+        // Contents may be missing on purpose: this restore has `--local`, or a backup with
+        // `--local` has skipped files.
         let is_partial_on_purpose = is_local || self.manifest().skipped > 0;
-        if is_partial_on_purpose && !is_damaged {
+        if is_partial_on_purpose && !has_found_damage {
             return false;
         }
         let has_piece = |hash| {
-            if is_damaged {
+            if has_found_damage {
                 verify_piece(&self.folder, hash).is_some()
             } else {
                 piece_path(&self.folder, hash).exists()
@@ -134,7 +135,7 @@ impl RestoreSource {
 
 /// Creates the folder for a download. The folder is removed after the restore, so it must be new or
 /// have the marker file of an earlier download.
-fn mark_as_download(dir: &Path) -> Result<(), CommandError> {
+fn create_download_folder(dir: &Path) -> Result<(), CommandError> {
     let marker = dir.join("download");
     if dir.exists() && !marker.is_file() {
         return Err(CommandError::Usage(format!(

@@ -103,9 +103,12 @@ impl Backup {
 
     /// Returns the generation that `--at` means, or else the latest one.
     ///
-    /// Unless `--at` is a number, the user might get another generation than expected. So this then
-    /// fails if the place has an invalid generation. It also fails if the chosen one was made with
-    /// `--local`, and the place has others of the whole network or of another node.
+    /// Only a number names a generation for certain. Without one, this fails wherever the user may
+    /// have meant another generation:
+    ///
+    /// - The place has an invalid generation.
+    /// - The chosen one was made with `--local`, and the place has others of the whole network or
+    ///   of another node.
     fn choose(&self, choice: Option<Choice>) -> Result<&Generation, CommandError> {
         let advice = "give --at the number of a generation in `gossip-cdn backup ls`";
         let is_numbered = matches!(choice, Some(Choice::Number(_)));

@@ -1,6 +1,7 @@
 //! Packs, encrypts and uploads the pieces of a backup, with only the public key.
 //!
-//! 1. The state only saves uploads. A node that cannot read it sends everything again.
+//! 1. The [`State`] lists the packs of earlier runs, only so that they need not be uploaded again.
+//!    A node that cannot read it sends everything.
 //! 2. Without the private key, a pack cannot be opened and compacted. So if more than half of a
 //!    pack is obsolete, the node sends its other pieces again.
 

@@ -41,9 +41,11 @@ pub fn secrets() -> Vec<String> {
     secrets
 }
 
-/// Returns the secret `setting` of the node whose environment `variable` reads. Takes it from the
-/// file that `GOSSIP_CDN_<SETTING>_FILE` names, or else from `GOSSIP_CDN_<SETTING>`, or else from
-/// the configuration file.
+/// Returns the secret `setting` of a node. `variable` looks up a variable of that node's
+/// environment.
+///
+/// The secret comes from the file that `GOSSIP_CDN_<SETTING>_FILE` names, or else from
+/// `GOSSIP_CDN_<SETTING>`, or else from the configuration file.
 fn secret_in(variable: impl Fn(&str) -> Option<String>, setting: &str) -> Option<String> {
     let name = format!("GOSSIP_CDN_{}", setting.to_uppercase());
     if let Some(path) = variable(&format!("{name}_FILE")) {

@@ -300,8 +300,9 @@ fn target_folder(destination: &KeyRef, source: &KeyRef) -> KeyRef {
 }
 
 impl PlannedCopy {
-    /// Returns whether the source is a file of `folder` that `exclusions` leave out.
-    fn is_excluded(&self, folder: &KeyRef, exclusions: &Exclusions) -> bool {
+    /// Returns whether the source is a file of `folder` that `exclusions` leave out. Counts the
+    /// file if so.
+    fn count_if_excluded(&self, folder: &KeyRef, exclusions: &Exclusions) -> bool {
         let Source::Object(file) = &self.source else {
             return false;
         };
@@ -366,7 +367,7 @@ async fn plan_file(
     destination: &KeyRef,
 ) -> Result<Vec<PlannedCopy>, CommandError> {
     if is_folder(&file.key) {
-        return Err(file.explain_absence(client).await);
+        return Err(file.not_a_file_error(client).await);
     }
     let target = target_file(destination, base_name(&file.key))?;
     if target == *file {
@@ -519,9 +520,10 @@ impl Copier<'_> {
         let CopyOptions {
             recursive, merge, ..
         } = self.options;
-        let may_nest = recursive && !merge && !is_dots(source);
+        let means_contents = merge || is_dots(source);
         let is_move = self.originals == Originals::Delete;
-        if is_move || is_written_as_folder || !may_nest {
+        let is_clear = is_move || !recursive || means_contents || is_written_as_folder;
+        if is_clear {
             return Ok(());
         }
         Err(CommandError::Usage(printable(&format!(
@@ -543,7 +545,7 @@ impl Copier<'_> {
             Operand::Path(path) if options.recursive => {
                 let mut plan =
                     plan_recursively(screen, client, path, destination, options.merge).await?;
-                plan.retain(|copy| !copy.is_excluded(path, self.exclusions));
+                plan.retain(|copy| !copy.count_if_excluded(path, self.exclusions));
                 plan
             }
             Operand::Path(path) => plan_file(client, path, destination).await?,

@@ -89,7 +89,7 @@ impl KeyRef {
     }
 
     /// Looks up the file at this path, and returns a page that lists only that file. If there is no
-    /// such file, fails with the error of [`Self::explain_absence`].
+    /// such file, fails with the error of [`Self::not_a_file_error`].
     pub(crate) async fn file(&self, client: &Client) -> Result<KeysResponse, CommandError> {
         // Among the keys with this prefix, the key itself sorts first.
         let query = [
@@ -104,7 +104,7 @@ impl KeyRef {
             .first()
             .is_some_and(|first| first.key == self.key);
         if !exists {
-            return Err(self.explain_absence(client).await);
+            return Err(self.not_a_file_error(client).await);
         }
         Ok(KeysResponse { next: None, ..page })
     }
@@ -143,7 +143,7 @@ impl KeyRef {
 
     /// Returns the error for a path that names no file: `Usage` if the path names a folder or a
     /// bucket, and otherwise `NotFound`.
-    pub(crate) async fn explain_absence(&self, client: &Client) -> CommandError {
+    pub(crate) async fn not_a_file_error(&self, client: &Client) -> CommandError {
         match self.contains_files(client).await {
             Ok(contains_files) if contains_files || self.key.is_empty() => {
                 CommandError::Usage(printable(&format!("{self} is a folder; add -r")))

@@ -138,7 +138,7 @@ async fn list_versions(
     }
 
     if versions.is_empty() && !path.key.is_empty() {
-        return Err(path.explain_absence(client).await);
+        return Err(path.not_a_file_error(client).await);
     }
     screen.show(&json!({ "versions": versions }), &version_table(&versions))
 }

@@ -111,7 +111,7 @@ async fn delete_file(
     dry_run: bool,
 ) -> Result<(), CommandError> {
     if is_folder(&path.key) {
-        return Err(path.explain_absence(client).await);
+        return Err(path.not_a_file_error(client).await);
     }
     let result = if dry_run {
         path.file(client).await.map(drop)
@@ -122,7 +122,7 @@ async fn delete_file(
     };
     match result {
         Ok(()) => report(screen, path, dry_run),
-        Err(CommandError::NotFound(_)) => Err(path.explain_absence(client).await),
+        Err(CommandError::NotFound(_)) => Err(path.not_a_file_error(client).await),
         Err(error) => Err(error),
     }
 }

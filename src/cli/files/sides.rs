@@ -52,7 +52,7 @@ impl Sides<'_> {
         }
         // With `--force`, a wrong guess would replace files, so the style alone does not decide.
         let must_check_bucket = !is_aws_style || self.force;
-        if must_check_bucket && self.is_bucket(path).await? {
+        if must_check_bucket && self.can_list_bucket_of(path).await? {
             return Err(ambiguous(text));
         }
         Ok(Side::Local(text.into()))
@@ -69,16 +69,17 @@ impl Sides<'_> {
         };
         let is_aws_style = source.starts_with(SCHEME);
         let may_be_local = is_aws_style || Path::new(&path.bucket).exists();
-        if text.starts_with(SCHEME) || !may_be_local {
+        let is_surely_stored = text.starts_with(SCHEME) || !may_be_local;
+        if is_surely_stored {
             return Ok(Side::Stored(Operand::Path(path)));
         }
         // The listing only tests whether the bucket exists, so an empty one counts too.
         let may_be_bucket = match path.contains_files(self.client).await {
             Ok(_) => true,
             Err(CommandError::NotFound(_)) => false,
-            // A key that may only upload cannot list the bucket, so that may exist. Next to an
-            // `s3://` source, the word still counts as local, unless `--force` makes a wrong guess
-            // harmful.
+            // The bucket may exist, because a key that may only upload cannot list it. Next to an
+            // `s3://` source, `text` is taken for a local path all the same, but not with
+            // `--force`: a wrong guess would then replace files.
             Err(CommandError::Denied(_)) => !is_aws_style || self.force,
             Err(error) => return Err(error),
         };
@@ -88,8 +89,8 @@ impl Sides<'_> {
         Ok(Side::Local(text.into()))
     }
 
-    /// Returns whether the bucket of `path` exists, and the client could copy from there.
-    async fn is_bucket(&self, path: &KeyRef) -> Result<bool, CommandError> {
+    /// Returns whether the bucket of `path` exists, and the client may list `path` in it.
+    async fn can_list_bucket_of(&self, path: &KeyRef) -> Result<bool, CommandError> {
         match path.contains_files(self.client).await {
             Ok(_) => Ok(true),
             Err(CommandError::NotFound(_) | CommandError::Denied(_)) => Ok(false),

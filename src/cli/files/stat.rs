@@ -39,10 +39,10 @@ pub(crate) async fn run(screen: &Screen, arguments: StatArgs) -> Outcome {
         return Ok(Tally::default());
     }
 
-    let is_stale = false;
+    let accepts_stale = false;
     let (client, name) = arguments
         .operand
-        .into_reader(arguments.connection, is_stale)
+        .into_reader(arguments.connection, accepts_stale)
         .await?;
     let blob = client.resolve(&name).await?;
     let client = client.for_blob(&blob);

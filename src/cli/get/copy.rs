@@ -47,8 +47,7 @@ impl Download<'_> {
                     return self.copy_folder(path, destination).await;
                 }
                 if is_whole_folder {
-                    // The error says that this is a folder.
-                    return Err(path.explain_absence(self.client).await);
+                    return Err(path.not_a_file_error(self.client).await);
                 }
                 if self.options.recursive {
                     path.refuse_ambiguity(self.client).await?;
@@ -141,16 +140,17 @@ impl Download<'_> {
         }
         // A folder exists only through its files, but a whole bucket may be empty.
         if is_empty && !folder.key.is_empty() {
-            return Err(folder.explain_absence(client).await);
+            return Err(folder.not_a_file_error(client).await);
         }
         let summary = self.options.summary(total);
         screen.note(&printable(&format!("{summary} to {}", output.display())));
         Ok(tally)
     }
 
-    /// Returns the local folder that receives the files of `folder`. If `destination` is a folder,
-    /// that is a subfolder with the name of `folder`. With `--merge`, or for a new name, it is
-    /// `destination` itself.
+    /// Returns the local folder that receives the files of `folder`:
+    ///
+    /// - `destination` itself, with `--merge` or if it is a new name without a final slash;
+    /// - otherwise a subfolder of `destination` with the name of `folder`.
     fn output_folder(&self, folder: &KeyRef, destination: &Path) -> Result<PathBuf, CommandError> {
         if destination.as_os_str() == "-" || (destination.exists() && !destination.is_dir()) {
             return Err(CommandError::Usage(format!(

@@ -58,14 +58,15 @@ impl CopiedPolicy {
             ));
         }
 
-        // A node allows some actions to no client without a key, whatever the policy says. That is
-        // no loss if the source is a node too.
-        public_actions.retain(|name| needs_key(name));
-        if !public_actions.is_empty() && !source.is_node {
+        // At a node, some actions need a key whatever the policy says. That is no loss if the
+        // source is a node too.
+        let lost_actions =
+            Vec::from_iter(public_actions.into_iter().filter(|name| needs_key(name)));
+        if !lost_actions.is_empty() && !source.is_node {
             copied.losses.push(format!(
                 "some of what its policy allows everybody ({}): without a key, a client can only \
                  read, list, upload and delete",
-                Vec::from_iter(public_actions).join(", ")
+                lost_actions.join(", ")
             ));
         }
         Ok(copied)
@@ -125,8 +126,8 @@ fn limit_to_anonymous(statement: &mut Value) -> Result<(), String> {
         .as_object()
         .cloned()
         .unwrap_or_default();
-    // The new condition would overwrite the statement's own. The error names a Deny because only a
-    // policy with one is limited.
+    // The new condition would overwrite the statement's own test of the user name. The error
+    // mentions a Deny because the caller limits statements only in a policy that has one.
     if nulls.contains_key("aws:username") {
         return Err("it has a Deny, and tests whether there is an aws:username".to_owned());
     }

@@ -55,9 +55,9 @@ impl Copier<'_> {
             // Only a delete marker has no entity tag.
             let request = || {
                 self.target
-                    .add_request(Method::DELETE, version, insertion, &[])
+                    .request_for_new_copy(Method::DELETE, version, insertion, &[])
             };
-            self.target.perform(request, "").await?;
+            self.target.call_unless_dry_run(request, "").await?;
             return Ok(Vec::new());
         };
         if self.target.is_dry_run {
@@ -72,7 +72,7 @@ impl Copier<'_> {
     /// Takes the place of the copy in a dry run. Sends the headers of the upload of `version`,
     /// without its bytes, and returns descriptions of what the copy would lack.
     ///
-    /// The target of a dry run marks the `PUT` as one, so the node checks it and stores nothing.
+    /// In a dry run, the `PUT` gets a header that makes the node check it and store nothing.
     async fn check_in_dry_run(
         &self,
         version: &ComparedVersion,
@@ -85,7 +85,7 @@ impl Copier<'_> {
             let query = &[];
             let request = self
                 .target
-                .add_request(Method::PUT, version, insertion, query);
+                .request_for_new_copy(Method::PUT, version, insertion, query);
             with_headers(request, &headers)
         };
         self.target.call(upload, "").await?;
@@ -126,7 +126,7 @@ impl Copier<'_> {
         let download = self.source.get(version, None).await?;
         let mut request = with_headers(
             self.target
-                .add_request(Method::PUT, version, insertion, &[]),
+                .request_for_new_copy(Method::PUT, version, insertion, &[]),
             &self.upload_headers(version, &download).await?,
         );
 
@@ -181,9 +181,9 @@ impl Copier<'_> {
         let result = async {
             let part_list = self.copy_parts(version, &upload_id, part_count).await?;
             let complete = || {
-                let request = self
-                    .target
-                    .add_request(Method::POST, version, insertion, &query);
+                let request =
+                    self.target
+                        .request_for_new_copy(Method::POST, version, insertion, &query);
                 with_headers(request, &completion_headers)
             };
             self.target.call(complete, &part_list).await
@@ -208,9 +208,9 @@ impl Copier<'_> {
     ) -> Result<String, S3Error> {
         let create = || {
             let query = [("uploads", "")];
-            let request = self
-                .target
-                .add_request(Method::POST, version, insertion, &query);
+            let request =
+                self.target
+                    .request_for_new_copy(Method::POST, version, insertion, &query);
             with_headers(request, headers)
         };
         let body = self.target.call(create, "").await?;

@@ -42,8 +42,8 @@ pub(super) fn add_what_minio_implies(statement: &mut Value) {
     }
 }
 
-/// Returns `policy` with `name` in place of `${aws:username}`. A service account needs this,
-/// because MinIO gives that variable the name of its user, and not its own id.
+/// Returns `policy` with `name` in place of `${aws:username}`. A service account needs this: at
+/// MinIO, that variable is the name of the account's user, and not the account's id.
 pub(super) fn for_user(policy: &Policy, name: &str) -> Result<Policy, String> {
     let mut literal = String::new();
     for character in name.chars() {

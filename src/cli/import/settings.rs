@@ -93,7 +93,8 @@ impl Merge<'_> {
         let mut lacks_access_block = false;
         let mut awaits_comparison = false;
         for name in COPIED {
-            let mut document = without_extensions(source.setting(name).await?, &mut losses);
+            let mut document =
+                without_unsupported_elements(source.setting(name).await?, &mut losses);
             if name == "policy" && !document.is_empty() {
                 document = self.policy_to_copy(&document, lacks_access_block, &mut losses);
             }
@@ -126,8 +127,8 @@ impl Merge<'_> {
     /// Returns what the target gets of the source's `policy`, and adds the rest to `losses`. An
     /// empty result makes the merge remove the copy of an earlier policy.
     ///
-    /// `lacks_access_block` says that the target has refused the source's public access block. It
-    /// then gets no policy, because that could publish more than at the source.
+    /// `lacks_access_block` says that the target has refused the source's public access block. The
+    /// target then gets no policy, which without the block could publish more than at the source.
     fn policy_to_copy(
         &self,
         policy: &str,
@@ -312,9 +313,9 @@ impl Merge<'_> {
         if self.target.is_dry_run {
             return Ok(());
         }
-        // The error loses its status, so that the caller does not mistake it for a refusal of the
-        // setting, and go on. Without this record, the next import would believe that a client has
-        // written the setting.
+        // If this fails, the import must stop: without the record, the next import would believe
+        // that a client has written the setting. The caller goes on after a status that refuses the
+        // setting, so the error's status is dropped.
         let result = self.target.setting(name).await;
         let target_document = result.map_err(|error| S3Error::other(error.text))?;
         set_hash(&mut self.state.settings, name, &target_document);
@@ -434,13 +435,13 @@ async fn missing_webhook(target: &TargetBucket<'_>, document: &str) -> Option<St
 
 /// Removes the XML elements that a node does not support, and without which the rest of a setting
 /// is still correct. Adds a description of each to `losses`.
-fn without_extensions(mut document: String, losses: &mut Vec<String>) -> String {
+fn without_unsupported_elements(mut document: String, losses: &mut Vec<String>) -> String {
     let Ok(parsed) = parse_xml(document.as_bytes()) else {
         return document;
     };
     let mut ranges: Vec<Range<usize>> = Vec::new();
     for element in parsed.descendants() {
-        let Some(loss) = describe_extension(element) else {
+        let Some(loss) = loss_if_unsupported(element) else {
             continue;
         };
         let range = element.range();
@@ -463,7 +464,7 @@ fn without_extensions(mut document: String, losses: &mut Vec<String>) -> String 
 /// Returns a description of the loss if `element` is something that a node does not support: an
 /// exclusion from versioning, a kind of event, or a rule for events. Returns `None` for any other
 /// element.
-fn describe_extension(element: Node<'_, '_>) -> Option<String> {
+fn loss_if_unsupported(element: Node<'_, '_>) -> Option<String> {
     let name = element.tag_name().name();
     if EXCLUSIONS.contains(&name) {
         return Some("its exclusions from versioning".to_owned());

@@ -69,7 +69,7 @@ impl<'a> TargetBucket<'a> {
 
     /// Builds an S3 request that adds a copy of `version`, with the id, the date and the entity tag
     /// of the original. Without an `insertion`, the copy becomes the latest version of its key.
-    pub(super) fn add_request(
+    pub(super) fn request_for_new_copy(
         &self,
         method: Method,
         version: &ComparedVersion,
@@ -147,7 +147,7 @@ impl<'a> TargetBucket<'a> {
 
     /// Sends a request as [`Self::call`] does, but sends nothing in a dry run. Use it for the
     /// changes that the node cannot check without making them.
-    pub(super) async fn perform(
+    pub(super) async fn call_unless_dry_run(
         &self,
         request: impl Fn() -> ClientRequest,
         body: &str,
@@ -160,7 +160,7 @@ impl<'a> TargetBucket<'a> {
 
     /// Creates the bucket, unless it exists.
     pub(super) async fn create(&self) -> Result<(), S3Error> {
-        self.perform(|| self.request(Method::PUT, "", &[]), "")
+        self.call_unless_dry_run(|| self.request(Method::PUT, "", &[]), "")
             .await
     }
 
@@ -199,7 +199,8 @@ impl<'a> TargetBucket<'a> {
         }
     }
 
-    /// Returns whether the key of `version` has a version or a delete marker with its id.
+    /// Returns whether the target has a version or a delete marker with the key and the id of
+    /// `version`.
     pub(super) async fn has_version(&self, version: &ComparedVersion) -> Result<bool, S3Error> {
         let id = version.identity.id.to_string();
         let request = || self.request(Method::HEAD, &version.key, &[("versionId", &id)]);
@@ -258,7 +259,7 @@ impl<'a> TargetBucket<'a> {
             self.change_request(Method::PUT, copy, Some("acl"))
                 .insert_header((OWN_ACL, "private"))
         };
-        self.perform(request, "").await
+        self.call_unless_dry_run(request, "").await
     }
 
     /// Deletes `copy`. First lifts its legal hold, which would prevent that.
@@ -272,7 +273,7 @@ impl<'a> TargetBucket<'a> {
             };
             self.annotate(copy, &without_hold).await?;
         }
-        self.perform(|| self.change_request(Method::DELETE, copy, None), "")
+        self.call_unless_dry_run(|| self.change_request(Method::DELETE, copy, None), "")
             .await
     }
 
@@ -286,7 +287,7 @@ impl<'a> TargetBucket<'a> {
         for (old, new) in old_subresources.into_iter().zip(subresources(annotations)) {
             if old.xml != new.xml {
                 let request = || self.change_request(Method::PUT, copy, Some(new.name));
-                self.perform(request, &new.xml).await?;
+                self.call_unless_dry_run(request, &new.xml).await?;
             }
         }
         Ok(())

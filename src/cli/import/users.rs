@@ -195,10 +195,11 @@ impl Export {
         }
 
         let user = service["parent"].as_str().unwrap_or_default();
-        // The export does not list MinIO's root user. So if the import's own access key is not
-        // listed, it is the root user's, and a service account of that key has a parent with all
-        // rights.
-        let is_root = user == source_key_id && self.files["users"].get(user).is_none();
+        // The export does not list MinIO's root user. So if the key with which the import reads the
+        // source is not listed, it is root's key. The service accounts of root have a parent with
+        // all rights.
+        let is_source_key_root = self.files["users"].get(source_key_id).is_none();
+        let is_root = is_source_key_root && user == source_key_id;
         let mut rights = Rights {
             is_of_root: is_root,
             ..Rights::default()
@@ -266,7 +267,7 @@ impl Rights {
             name: Some(id.to_owned()),
             ..Requester::default()
         };
-        // A policy describes each resource by its text before the first wildcard.
+        // `places` gives each resource of an `Allow` as its text before the first wildcard.
         let is_in_bucket =
             |(beginning, has_wildcard): &(String, bool)| match beginning.split_once('/') {
                 Some((name, _)) => name == bucket,
@@ -371,6 +372,7 @@ async fn store_policies(
     for (name, policy) in rights.policies_and_limit() {
         let request = PolicyRequest {
             document: policy.text().to_owned(),
+            // Fail instead of replacing another policy of that name.
             keep: true,
         };
         let path = format!("/-/policies/{}?dry_run={is_dry_run}", escaped(name));

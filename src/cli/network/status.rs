@@ -139,8 +139,7 @@ async fn data_status(client: &Client) -> Value {
     let placement: Value = client.json("/-/placement").await.unwrap_or_default();
     let health: Value = client.json("/-/health").await.unwrap_or_default();
     let mut data = json!({
-        // A null code means "off". If the request has failed, the field is absent, and the result
-        // null.
+        // The node sends a null code for "off". Here, null means that the request has failed.
         "code": placement.get("code").map(|code| code.as_str().unwrap_or("off")),
         "usable_space": placement["usable_space"],
         "stored_bytes": health["storage"]["bytes"],

@@ -97,9 +97,11 @@ impl LocalCopy<'_> {
         Ok(plan)
     }
 
-    /// Returns the folder that receives the files of the local folder `path`, and prints it. As
-    /// with POSIX `cp`, an existing destination folder gets a subfolder with the local folder's
-    /// name. Fails without `-r`.
+    /// Returns the folder that receives the files of the local folder `path`, and prints it. Fails
+    /// without `-r`.
+    ///
+    /// `destination` ends in a slash if it is an existing folder. As with POSIX `cp`, it then gets
+    /// a subfolder with the local folder's name.
     fn target_folder(&self, path: &Path, destination: &KeyRef) -> Result<KeyRef, CommandError> {
         if !self.options.recursive {
             let why = format!("{} is a folder; add -r", path.display());

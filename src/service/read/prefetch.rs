@@ -106,7 +106,9 @@ impl Service {
         let is_to_be_cached = if !segment.is_plain() {
             is_small && self.store.may_cache(block.size)
         } else if range.end - range.start <= SMALL_BLOCK {
-            self.reader.is_to_be_cached(segment, &range).await?
+            self.reader
+                .count_read_and_decide_to_cache(segment, &range)
+                .await?
         } else {
             return Ok(None);
         };
@@ -127,7 +129,7 @@ impl Service {
         let Some(holders) = holders else {
             return Ok(None);
         };
-        let remote = self.reader.remote(block, holders);
+        let remote = self.reader.remote_block(block, holders);
         let reader = RemoteReader::open_ahead(remote, range.clone()).boxed_local();
         Ok(Some(Prefetch {
             block,
