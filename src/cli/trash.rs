@@ -100,8 +100,8 @@ async fn empty(screen: &Screen, arguments: TrashEmptyArgs) -> Outcome {
     Ok(Tally::default())
 }
 
-/// Says that the trash of these nodes could not be read.
-fn note_missing(screen: &Screen, nodes: &[String]) {
+/// Tells the user that these `nodes` did not answer, so their trash may have further files.
+fn note_absent_nodes(screen: &Screen, nodes: &[String]) {
     for node in nodes {
         screen.note_once(&printable(&format!(
             "{node} did not answer; its trash may have further files"

@@ -331,7 +331,7 @@ impl Renewer {
             let waited = waiting_since.elapsed();
             let must_wait = self.certificates.is_paused(&self.name)
                 || answers.iter().any(|peer| goes_first(peer, waited))
-                || self.is_preview_over_limit().await;
+                || self.hold_back_preview().await;
             if !must_wait {
                 return Turn::Order;
             }
@@ -372,13 +372,11 @@ impl Renewer {
         }
     }
 
-    /// Returns whether the order for this name must wait, and if so records the reason as the
-    /// name's last error.
+    /// Holds back the order for a single preview's host name after [`MAX_FOR_PREVIEWS`] recent
+    /// certificates. That saves the rest of the authority's rate limit for the main names of sites.
     ///
-    /// Only the host name of a single preview ever waits, and only after [`MAX_FOR_PREVIEWS`]
-    /// recent certificates. That saves the rest of the authority's rate limit for the main names of
-    /// sites.
-    async fn is_preview_over_limit(&self) -> bool {
+    /// Returns whether the order must wait. If so, records the reason as the name's last error.
+    async fn hold_back_preview(&self) -> bool {
         let site_name = self.service.sites.find(|| Some(self.name.clone()));
         let is_preview = site_name.is_some_and(|name| name.preview.is_some());
         if !is_preview || is_wildcard(&self.name) {

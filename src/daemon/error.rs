@@ -51,7 +51,7 @@ impl StartError {
     ///
     /// Any step may be the first to read a damaged page of the database, or to meet a failing disk.
     /// The operator should get the same message and exit code as if opening the store had failed.
-    pub(crate) fn with_cause_in(self, store: &Store) -> Self {
+    pub(crate) fn attribute_to_store(self, store: &Store) -> Self {
         if matches!(self, Self::Unreadable(_)) || store.has_database_fault() {
             Self::Store(store.open_error(self.to_string()))
         } else {

@@ -75,10 +75,8 @@ impl RestoreArgs {
                 self.data.display()
             )));
         }
-        // `is_new` is also false for a folder that cannot be read, which need not be a data folder.
         if let Some(backup) = &self.backup
-            && fs::read_dir(backup).is_ok()
-            && !Store::is_new(backup)
+            && is_data_folder(backup)
         {
             return Err(RestoreError::Usage(format!(
                 "{} is a data folder; copy it to where the node will run, and use `gossip-cdn \
@@ -88,6 +86,12 @@ impl RestoreArgs {
         }
         Ok(())
     }
+}
+
+/// Returns whether `path` is a readable folder in which a store has been opened.
+fn is_data_folder(path: &Path) -> bool {
+    let is_readable = fs::read_dir(path).is_ok();
+    is_readable && !Store::is_new(path)
 }
 
 /// Why a restore has failed.
@@ -178,24 +182,30 @@ pub fn restore(
     Ok(Restored { notes, is_damaged })
 }
 
-/// Gives a new identity to a data folder whose secrets cannot be decrypted with `keys`, and moves
-/// these secrets aside. A starting node calls this when its network has replaced the secret.
-/// Returns the notes for the operator. Blocks.
-pub(crate) fn restore_without_keys(
+/// Gives a data folder a new identity, and moves the old node's keys aside, which `folder_keys`
+/// cannot decrypt. A starting node calls this when its network has replaced the secret. Returns the
+/// notes for the operator. Blocks.
+pub(crate) fn restore_setting_keys_aside(
     data: &Path,
     state_file: &StateFile,
-    keys: FolderKeys,
+    folder_keys: FolderKeys,
 ) -> Result<Vec<String>, RestoreError> {
     let without_keys = true;
-    let draft = draft_from_copy(data, &keys, without_keys)?;
-    give_new_identity(draft.restoration, draft.old_id, data, state_file, &keys)?;
+    let draft = draft_from_copy(data, &folder_keys, without_keys)?;
+    give_new_identity(
+        draft.restoration,
+        draft.old_id,
+        data,
+        state_file,
+        &folder_keys,
+    )?;
     Ok(draft.notes)
 }
 
-/// Generates the keys of a new node. `folder` has the keys with which its data folder is encrypted.
-fn new_keys(folder: &FolderKeys) -> io::Result<NewKeys> {
+/// Generates the keys of a new node, whose data folder is encrypted with `folder_keys`.
+fn new_keys(folder_keys: &FolderKeys) -> io::Result<NewKeys> {
     Ok(NewKeys {
-        folder: folder.clone(),
+        folder: folder_keys.clone(),
         ..clock::entropy()?.into()
     })
 }
@@ -245,7 +255,7 @@ fn draft_from_copy(
 
     let restoration = match Restoration::of_copy(data, new_keys(keys)?) {
         Err(OpenError::WrongSecret { folder, .. }) if without_keys => {
-            return draft_without_keys(data, keys, folder.node);
+            return draft_setting_keys_aside(data, keys, folder.node);
         }
         result => result?,
     };
@@ -257,21 +267,22 @@ fn draft_from_copy(
     })
 }
 
-/// Opens the data folder of the node `old_id`, whose own keys cannot be decrypted with `keys`.
-/// Moves them into the subfolder `old-keys-ID`.
-fn draft_without_keys(
+/// Opens the data folder of the node `old_id`, and moves that node's keys into the subfolder
+/// `old-keys-ID`, because `folder_keys` cannot decrypt them.
+fn draft_setting_keys_aside(
     data: &Path,
-    keys: &FolderKeys,
+    folder_keys: &FolderKeys,
     old_id: NodeId,
 ) -> Result<Draft, RestoreError> {
     let aside = data.join(format!("old-keys-{old_id}"));
     let new_keys = NewKeys {
         sets_aside: Some(aside.clone()),
-        ..new_keys(keys)?
+        ..new_keys(folder_keys)?
     };
     let restoration = Restoration::of_copy(data, new_keys)?;
     make_dir(&aside)?;
-    // The store sets aside only its own keys. These two are kept outside of it.
+    // The store has set aside the keys that it holds. The admin key and ACME's keys are in files of
+    // their own.
     for name in [admin_key::FILE_NAME, acme::files::FOLDER] {
         if data.join(name).exists() {
             fs::rename(data.join(name), aside.join(name))?;

@@ -45,7 +45,7 @@ pub(crate) async fn start(
     let mut opened_store = None;
     let result = Box::pin(run_steps(config, announcer, &mut opened_store)).await;
     match opened_store {
-        Some(store) => result.map_err(|error| error.with_cause_in(&store)),
+        Some(store) => result.map_err(|error| error.attribute_to_store(&store)),
         None => result,
     }
 }
@@ -165,8 +165,8 @@ fn open_certificate(config: &NodeConfig) -> Result<Option<Arc<Certificate>>, Sta
     Ok(Some(Arc::new(certificate)))
 }
 
-/// Returns a spawner whose tasks are registered with `tracker`, so that a stop can wait for them.
-/// They run in `event_loop`, because the HTTP workers end earlier, and cancel their own tasks.
+/// Returns a spawner whose tasks are registered with `tracker`, so that a stopping node can wait
+/// for them. The tasks run in `event_loop`: an HTTP worker stops earlier, and would cancel them.
 fn tracked_tasks(tracker: TaskTracker, event_loop: EventLoop) -> Tasks {
     Tasks::new(move |task| {
         let tracked = tracker.track_future(task);

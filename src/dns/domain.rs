@@ -201,15 +201,16 @@ impl Domain {
         glue
     }
 
-    /// Returns a record that a node serves for this domain, and another name server does not: the
-    /// marker among the ACME challenges.
+    /// Returns a record that tells our name servers from others: the TXT record with the
+    /// [`marker`], which is served at `_acme-challenge` of the domain.
     ///
-    /// If the domain's records hide the marker, returns the SOA record. That proves less, because
-    /// the provider from which a zone file came has the same one.
+    /// If a delegation, a DNAME or a CNAME hides that name, returns the SOA record. That proves
+    /// less, because the provider from which a zone file came has the same one.
     pub(crate) fn distinctive_record(&self) -> (Name, RData) {
+        let is_hidden =
+            |name: &Name| self.cut_above(name).is_some() || self.names[name].has(RecordType::CNAME);
         if let Some(name) = challenge_name(self.apex.to_ascii().trim_end_matches('.'))
-            && self.cut_above(&name).is_none()
-            && !self.names[&name].has(RecordType::CNAME)
+            && !is_hidden(&name)
             && let Ok(text) = TXT::try_from(marker(&self.apex))
         {
             return (name, RData::TXT(text));
@@ -242,7 +243,7 @@ impl Domain {
 
         let kind = record.kind();
         let is_apex = record.name == self.apex;
-        // `self.soa` is the first SOA record that was given, or else the default one.
+        // `self.soa` already holds the first SOA record that was given. Any other one is refused.
         let is_own_soa = is_apex && record.data == self.soa;
         if kind == SOA && !is_own_soa {
             return Err("a domain has one SOA record, whose name is the domain itself");
@@ -295,7 +296,8 @@ impl Domain {
                     let is_glue = kind.is_ip_addr() && name_servers.contains(&record.name);
                     let is_delegation =
                         record.name == cut && matches!(kind, RecordType::NS | RecordType::DS);
-                    if !is_glue && !is_delegation {
+                    let is_served = is_glue || is_delegation;
+                    if !is_served {
                         warn(format!("it is not served, because {cut} is delegated"));
                     } else if let RData::NS(NS(server)) = &record.data
                         && cut.zone_of(server)
@@ -348,7 +350,8 @@ impl Domain {
         };
         let bucket_hosts = format!("*.{host}");
         let entry = &self.names[&name];
-        if entry.is_steered && !entry.has(RecordType::CNAME) {
+        let leads_to_nodes = entry.is_steered && !entry.has(RecordType::CNAME);
+        if leads_to_nodes {
             self.steer(&bucket_hosts, configured_host);
             return;
         }

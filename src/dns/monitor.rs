@@ -81,9 +81,9 @@ impl BuiltDomains {
 
     /// Builds each domain, with the host names of the sites and of the API.
     ///
-    /// A declared name of the API leads to all nodes. A configured name leads only to the nodes
-    /// that have it in their configuration. A name keeps the nodes that it gets first, so the
-    /// declared names are added first.
+    /// A name of the API that was declared with `host add` leads to all nodes. A name from the
+    /// configuration of some nodes leads only to those. For a name of both kinds, the first call of
+    /// `steer_api` wins, so the declared names come first.
     fn build(&self) -> Vec<Domain> {
         let mut domains = Vec::new();
         for (name, settings) in &self.names.domains {
@@ -173,7 +173,7 @@ impl Dns {
         let mut domains = BuiltDomains::default();
         loop {
             let Some(inputs) = self.inputs.lock().clone() else {
-                // The other thread has not yet read the store and the core for the first time.
+                // The thread that calls `read_inputs` has no result yet.
                 sleep(START_INTERVAL).await;
                 continue;
             };

@@ -109,8 +109,7 @@ fn apply_change(
             }
         }
     }
-    // More records than this never fit into the limit on bytes, so refuse them before the slow
-    // checks.
+    // Refuse too many records before the slow checks. They would exceed `MAX_BYTES` anyway.
     if records.len() + change.records.len() > MAX_RECORDS {
         return Err(format!("its records must fit into {MAX_BYTES} bytes"));
     }
@@ -148,12 +147,13 @@ fn apply_change(
     Ok(DomainChanged { removed, warnings })
 }
 
-/// Removes the NS records of the domain itself from the `records` of a zone file. They become the
-/// name servers of `domain` only if it has none yet. Returns warnings for the operator.
+/// Removes the NS records of the domain itself from the `records` of a zone file, and returns
+/// warnings for the operator. What becomes of the file's name servers depends on the case:
 ///
-/// The export of a DNS provider names that provider's servers, to which resolvers would return. So
-/// a file with other name servers than the domain's is refused, unless the operator has chosen them
-/// with `--ns` (`has_ns_option`).
+/// - If the operator has chosen name servers with `--ns` (`has_ns_option`), the file's are dropped.
+/// - Otherwise, a domain without name servers gets the file's.
+/// - Otherwise, the file's must equal the domain's. A file that a DNS provider has exported names
+///   that provider's servers, and would send resolvers back there.
 fn take_name_servers(
     records: &mut Vec<FixedRecord>,
     apex: &Name,
@@ -166,17 +166,17 @@ fn take_name_servers(
     let Some(first) = ns_records.first() else {
         return Ok(Vec::new());
     };
-    let mut named_servers = Vec::new();
+    let mut servers_by_record = Vec::new();
     for record in &ns_records {
         if let RData::NS(NS(server)) = &record.data {
             let server = server.to_lowercase().to_ascii();
-            named_servers.push((record, server.trim_end_matches('.').to_owned()));
+            servers_by_record.push((record, server.trim_end_matches('.').to_owned()));
         }
     }
 
     if has_ns_option {
         let mut warnings = Vec::new();
-        for (record, server) in named_servers {
+        for (record, server) in servers_by_record {
             if !domain.name_servers.contains(&server) {
                 warnings.push(record.remark(&format!("--ns replaces the name server {server}")));
             }
@@ -184,27 +184,27 @@ fn take_name_servers(
         return Ok(warnings);
     }
 
-    let mut servers = Vec::new();
-    for (record, server) in named_servers {
+    let mut file_servers = Vec::new();
+    for (record, server) in servers_by_record {
         host_name(&server).map_err(|why| record.remark(&why))?;
-        if !servers.contains(&server) {
-            servers.push(server);
+        if !file_servers.contains(&server) {
+            file_servers.push(server);
         }
     }
     if domain.name_servers.is_empty() {
         let warning = first.remark(&format!(
             "the name servers are now {}; unless these are your nodes, name those with --ns",
-            servers.join(", ")
+            file_servers.join(", ")
         ));
-        domain.name_servers = servers;
+        domain.name_servers = file_servers;
         return Ok(vec![warning]);
     }
-    if BTreeSet::from_iter(&servers) != BTreeSet::from_iter(&domain.name_servers) {
+    if BTreeSet::from_iter(&file_servers) != BTreeSet::from_iter(&domain.name_servers) {
         return Err(first.remark(&format!(
             "the file has other name servers than the domain; keep them with `--ns {}`, or \
              change them with `--ns {}`",
             domain.name_servers.join(","),
-            servers.join(",")
+            file_servers.join(",")
         )));
     }
     Ok(Vec::new())

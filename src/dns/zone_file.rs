@@ -66,8 +66,6 @@ pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, Str
     let entries = entries::split(text).map_err(|(line, why)| format!("line {line}: {why}"))?;
     let mut reader = Reader::new(apex);
     let mut records = Vec::new();
-    // The relative names that look like full ones: the index of the record, and the name as it is
-    // read, with the origin appended.
     let mut suspects = Vec::new();
     for entry in &entries {
         let at_line = |why| format!("line {}: {why}", entry.line);
@@ -78,23 +76,39 @@ pub(crate) fn read_file(text: &str, apex: &Name) -> Result<Vec<FixedRecord>, Str
         record.doubt = refuse_unquoted_text(entry).err();
         for position in full_names_without_dot(entry, &reader.origin)? {
             let name = reader.absolute(&entry.words[position])?;
-            suspects.push((records.len(), name.to_ascii_lowercase()));
+            suspects.push(SuspectName {
+                record_index: records.len(),
+                name: name.to_ascii_lowercase(),
+            });
         }
         records.push(record);
     }
 
-    // Such a name probably lacks its final dot if the file has no record for it, or if it ends with
-    // the domain twice, as in `www.example.org.example.org.`.
+    doubt_missing_dots(&mut records, suspects, apex);
+    Ok(records)
+}
+
+/// A relative name in a zone file that looks like a full name without its final dot.
+struct SuspectName {
+    /// The position of the record that has the name.
+    record_index: usize,
+    /// The name as it was read: in lower case, and with the origin appended.
+    name: String,
+}
+
+/// Gives a doubt to each record whose suspect name probably lacks its final dot. That is so if the
+/// file has no record for the name, or if the name ends with the domain twice, as in
+/// `www.example.org.example.org.`.
+fn doubt_missing_dots(records: &mut [FixedRecord], suspects: Vec<SuspectName>, apex: &Name) {
     let apex = apex.to_ascii();
     let names = BTreeSet::from_iter(records.iter().map(|it| it.name.to_lowercase().to_ascii()));
-    for (index, name) in suspects {
+    for SuspectName { record_index, name } in suspects {
         if !names.contains(&name) || name.ends_with(&format!("{apex}{apex}")) {
             // The final dot of the name also ends the sentence.
             let doubt = format!("it has the name {name} Does that lack a final dot?");
-            records[index].doubt = Some(doubt);
+            records[record_index].doubt = Some(doubt);
         }
     }
-    Ok(records)
 }
 
 /// Reads one record of the domain `apex`. The error quotes it, and says what is wrong.
@@ -126,10 +140,10 @@ pub(crate) fn read_record(text: &str, apex: &Name) -> Result<FixedRecord, String
 }
 
 /// Returns the positions of the words in `entry` that look like full names, but lack the final dot:
-/// an owner that ends with the domain, and a name in the data that contains a dot. A zone file
-/// takes them for relative names, and the forms of DNS providers for full ones.
+/// an owner that ends with the domain, and a name in the data that contains a dot.
 ///
-/// `origin` is the domain with its final dot.
+/// In a zone file, such a word is a relative name. In the web form of a DNS provider, it is a full
+/// one. `origin` is the domain with its final dot.
 fn full_names_without_dot(entry: &ZoneEntry, origin: &str) -> Result<Vec<usize>, String> {
     let Fields {
         owner, kind, data, ..
@@ -152,11 +166,11 @@ fn full_names_without_dot(entry: &ZoneEntry, origin: &str) -> Result<Vec<usize>,
     Ok(full_names)
 }
 
-/// Fails if a record has a text without quotes, of which a zone file would drop the spaces, or the
-/// part after a semicolon. The form of a DNS provider would keep such a text whole.
+/// Fails if a record's text needs quotes. Without them, a zone file drops the spaces in a text, and
+/// everything after a semicolon. People may not expect that, because the web form of a DNS provider
+/// keeps such a text whole.
 fn refuse_unquoted_text(entry: &ZoneEntry) -> Result<(), String> {
     let Fields { kind, data, .. } = Fields::parse(entry)?;
-    // Outside quotes, spaces are not part of a text, and a semicolon ends it.
     let is_text = format_of(kind) == Rtype::TXT && data.first().is_some_and(|word| word != GENERIC);
     let is_bare = |word: &String| !word.contains('"');
     let loses_spaces = is_text && data.len() > 1 && data.iter().any(is_bare);

@@ -247,7 +247,7 @@ async fn inspect(client: &Client, observer: Observer, stored: Storage) -> Vec<Fi
     }
     findings.extend(check_exposure(&status));
     findings.extend(check_root_key(&status));
-    findings.extend(check_plain_keys(&status));
+    findings.extend(check_keys_sent_over_http(&status));
     findings.extend(check_proxies(&status));
     findings.extend(check_jobs(&status));
     findings.push(check_backup(&status, stored));
@@ -443,8 +443,8 @@ async fn check_access_logs(client: &Client) -> Option<Finding> {
 /// Warns about host names that clients have used for the node's APIs, but that nobody has declared
 /// with `host add`. Once a site exists, the node refuses undeclared names (`restricted`).
 ///
-/// Such names can appear late: a node that was cut off when the first site was created reports them
-/// only after it has reconnected.
+/// Such a name can turn up after the first site was created, if the node at which clients used the
+/// name was cut off at that time.
 async fn check_hosts(client: &Client) -> Option<Finding> {
     let hosts: HostsResponse = client.json("/-/hosts").await.ok()?;
     if !hosts.restricted || hosts.used.is_empty() {
@@ -480,7 +480,7 @@ async fn check_imports(client: &Client) -> Option<Finding> {
 }
 
 /// Warns if access keys have crossed a network unencrypted.
-fn check_plain_keys(status: &StatusResponse) -> Option<Finding> {
+fn check_keys_sent_over_http(status: &StatusResponse) -> Option<Finding> {
     if status.plain_keys == 0 {
         return None;
     }
@@ -605,7 +605,7 @@ mod tests {
     #[test]
     fn an_exposed_node_and_unencrypted_keys_are_warnings() {
         let verdicts = |status| {
-            [check_exposure(&status), check_plain_keys(&status)]
+            [check_exposure(&status), check_keys_sent_over_http(&status)]
                 .map(|found| found.map(|finding| finding.verdict))
         };
         assert_eq!(

@@ -15,12 +15,12 @@ use crate::names;
 pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Finding> {
     let name_server_findings = dns::check(client).await;
     // Without a site and a preview, the node checks all sites.
-    let name_findings = match names::ask(client, None, None).await {
+    let site_findings = match names::ask(client, None, None).await {
         Ok(response) => findings_in(&response, &name_server_findings),
         Err(Error::Denied(_)) => Vec::new(),
         Err(error) => vec![Finding::unknown("sites", error.to_string())],
     };
-    let has_finding = |check: &str| name_findings.iter().any(|finding| finding.check == check);
+    let has_finding = |check: &str| site_findings.iter().any(|finding| finding.check == check);
 
     let mut findings = Vec::new();
     if let Some(finding) = origins::check(&status.cache) {
@@ -31,8 +31,8 @@ pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Findi
             findings.push(finding);
         }
     }
-    // The status says only that some certificate is lacking. A finding about a name says more, so
-    // this one is the fallback.
+    // The status says only that some certificate is lacking. Report that only if no finding about a
+    // site says which one.
     if status.lacks_certificate && !has_finding("https") {
         findings.push(Finding::warning(
             "https",
@@ -42,7 +42,7 @@ pub(super) async fn check(client: &Client, status: &StatusResponse) -> Vec<Findi
         ));
     }
     findings.extend(name_server_findings);
-    findings.extend(name_findings);
+    findings.extend(site_findings);
     findings
 }
 

@@ -38,7 +38,7 @@ use gossip_cdn_service::auth::{Exposure, Identity, LinkVisit, Principal, Resourc
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::{Error, Service};
 
-pub(crate) use self::consent::{consent, consent_naming, note_routine};
+pub(crate) use self::consent::{consent, consent_with_naming, note_routine};
 use self::may::Target as _;
 pub(crate) use self::watched::Watched;
 use crate::errors::problem;

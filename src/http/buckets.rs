@@ -255,7 +255,7 @@ pub(crate) async fn make_bucket(
     query: Query<NewBucket>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    check_consistency(&service, query.consistency)?;
+    refuse_strong_at_guest(&service, query.consistency)?;
     let is_eventual = query.consistency == Some(Consistency::Eventual);
     if is_eventual {
         auth::check(&request, Action::Admin, Resource::Bucket(&name))?;
@@ -309,7 +309,7 @@ pub(crate) async fn change_bucket(
     for action in change.s3_actions() {
         service.authorize_unless_denied(&principal, action, Resource::Bucket(&name))?;
     }
-    check_consistency(&service, change.consistency)?;
+    refuse_strong_at_guest(&service, change.consistency)?;
     let apply = |config: &mut BucketConfig| change.apply(&name, config);
     let consent = auth::consent(&request);
     if change.dry_run == Some(true) {
@@ -353,7 +353,7 @@ pub(crate) async fn remove_bucket(
     if !query.dry_run {
         audit_bucket(&request, &name);
     }
-    let consent = auth::consent_naming(&request, Naming::Settings);
+    let consent = auth::consent_with_naming(&request, Naming::Settings);
     Box::pin(service.remove_bucket(&consent, &name, query.dry_run)).await?;
     Ok(HttpResponse::NoContent().finish())
 }
@@ -538,7 +538,7 @@ fn bad_settings(detail: &str) -> Error {
 
 /// Rejects a request for strong consistency on the node of a guest (an invited owner), whose
 /// buckets are always eventually consistent.
-fn check_consistency(service: &Service, requested: Option<Consistency>) -> Result<(), Error> {
+fn refuse_strong_at_guest(service: &Service, requested: Option<Consistency>) -> Result<(), Error> {
     if requested == Some(Consistency::Strong) && !service.barriers.orders_buckets() {
         let why = "This node belongs to a guest, whose buckets are always eventual.";
         return Err(Error::Conflict("guest-bucket", why.to_owned()));

@@ -201,6 +201,7 @@ fn key_of(request: &HttpRequest) -> Option<blake3::Hash> {
 
 impl PreparedResponses {
     pub(crate) fn new() -> Self {
+        // A rough guess: the key and the headers of a response take as much as the response.
         let estimated_items = MEMORY / (2 * RESPONSE_BYTES);
         Self {
             by_request: memory_cache::weighted(estimated_items, MEMORY as u64, PreparedWeight),
@@ -224,8 +225,12 @@ impl Prepared {
         // Only a response for everybody is reused. Any other may depend on a condition of a policy,
         // which can test the address or the referer.
         let exposure = request.extensions().get::<Exposure>().copied();
+        let is_for_everybody = matches!(
+            exposure,
+            None | Some(Exposure::Public | Exposure::Unguarded)
+        );
         let is_reusable = response.status() == StatusCode::OK
-            && exposure.is_none_or(|exposure| exposure <= Exposure::Unguarded)
+            && is_for_everybody
             && !has_tried_barrier
             && !response.headers().contains_key(header::SET_COOKIE)
             && auth::carried_link(request).is_none()

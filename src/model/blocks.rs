@@ -179,8 +179,11 @@ impl Segment {
         }
     }
 
-    /// Appends this segment's entries to a packed list: the stored block unless it equals the plain
-    /// bytes, then the plain bytes, and then the encryption if there is any.
+    /// Appends this segment's entries to a packed list, in this order:
+    ///
+    /// - the hash and the size of the stored block, if it is compressed or encrypted;
+    /// - the hash and the size of the plain bytes;
+    /// - the encryption, if there is any.
     fn pack(&self, bytes: &mut Vec<u8>) {
         if !self.is_plain() {
             let is_continued = true;
@@ -203,7 +206,7 @@ impl Segment {
         if !is_continued {
             return Some(segment);
         }
-        // The second entry is continued only if the block is encrypted.
+        // The second entry describes the plain bytes. A third follows only for an encrypted block.
         let (plain, is_encrypted) = unpack_entry(entries.split_off_first()?);
         segment.plain = plain;
         if is_encrypted {

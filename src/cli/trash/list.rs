@@ -5,7 +5,7 @@ use gossip_cdn_model::trash::TrashPath;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::trash::{TrashPage, TrashedFile};
 
-use super::note_missing;
+use super::note_absent_nodes;
 use super::selection::{TrashSelection, as_operand, describe, parse_since};
 use crate::client::{Client, with_query};
 use crate::error::{CommandError, Tally};
@@ -72,7 +72,7 @@ pub(super) async fn run(screen: &Screen, arguments: TrashLsArgs) -> Outcome {
             rows.push(row(file));
         }
         screen.show(&page.json, &table(&rows))?;
-        note_missing(screen, &page.read.missing);
+        note_absent_nodes(screen, &page.read.missing);
         after = page.read.next;
         if after.is_none() {
             break;

@@ -18,7 +18,7 @@ use gossip_cdn_schema::trash::{
 use serde_json::json;
 
 use super::selection::{TrashSelection, as_operand, describe, parse_since};
-use super::{lost, note_missing};
+use super::{lost, note_absent_nodes};
 use crate::client::{Client, collect};
 use crate::error::{CommandError, Tally};
 use crate::files::key_ref::KeyRef;
@@ -130,7 +130,7 @@ pub(super) async fn run(screen: &Screen, arguments: TrashRestoreArgs) -> Outcome
     if let Some(erased_until) = result? {
         report
             .tally
-            .go_on(screen, Err(may_lack_files(&erased_until)))?;
+            .go_on(screen, Err(erased_files_error(&erased_until)))?;
     }
     Ok(report.tally)
 }
@@ -174,8 +174,9 @@ async fn restore_in_steps(
         for file in &step.files {
             visit(file)?;
         }
-        note_missing(screen, &step.missing);
-        // Keep the latest time. `None` is less than any time.
+        note_absent_nodes(screen, &step.missing);
+        // `pushed_out` is the time up to which this step has found the trash erased. Keep the
+        // latest such time; `None` is less than any.
         erased_until = erased_until.max(step.pushed_out);
         request.after = step.next;
         if request.after.is_none() {
@@ -195,7 +196,8 @@ async fn send_step(
             .write(Method::POST, "/-/trash/restore")
             .send_json(request)
     };
-    // The first attempt is made without `persist`, so that the status of a full node can be seen.
+    // `Client::persist` retries, but its error hides the status that shows a full node. So the
+    // first attempt is made without it.
     let response = client.answer(send()).await?;
     let response = match response.status() {
         StatusCode::OK => response,
@@ -310,7 +312,7 @@ fn nothing_matched(path: &TrashPath, request: &TrashRestoreRequest) -> CommandEr
 
 /// Returns the error for a restore that may lack files, because the trash has erased some that were
 /// removed up to `time`.
-fn may_lack_files(time: &str) -> CommandError {
+fn erased_files_error(time: &str) -> CommandError {
     CommandError::Failed(printable(&format!(
         "further files may be missing: some that were removed up to {time} have left the trash to \
          make way for uploads. Check the result, and take the rest from a backup"

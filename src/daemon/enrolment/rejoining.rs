@@ -14,7 +14,7 @@ use super::Opening;
 use super::founding::{PAUSE, evaluate_answers, new_greeter};
 use crate::StartError;
 use crate::peers::greet_all;
-use crate::restore::restore_without_keys;
+use crate::restore::restore_setting_keys_aside;
 
 /// How often the peers are asked before the node gives up. Its service manager starts it again.
 const ROUNDS: usize = 10;
@@ -29,8 +29,8 @@ impl Opening<'_> {
             return Err(error.into());
         };
         let keys = config.folder_keys();
-        // If the configuration has the secret that this folder has replaced, then it is the
-        // configuration that is outdated, and not the folder.
+        // `folder.replaced` is the key of the folder's previous secret. If the configuration still
+        // has that secret, the configuration is outdated, and the folder must stay as it is.
         let is_config_outdated = folder.replaced.is_some_and(|key| keys.contains(key));
         let has_nobody_to_ask = config.peers.is_empty();
         if is_config_outdated || has_nobody_to_ask {
@@ -45,7 +45,7 @@ impl Opening<'_> {
 
         let dir = self.dir.to_owned();
         let state_file = self.state_file.clone();
-        let restoring = spawn_blocking(move || restore_without_keys(&dir, &state_file, keys));
+        let restoring = spawn_blocking(move || restore_setting_keys_aside(&dir, &state_file, keys));
         let notes = restoring
             .await
             .map_err(std::io::Error::other)?

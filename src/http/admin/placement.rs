@@ -107,7 +107,7 @@ pub(crate) async fn change_placement(
             return Err(bad_query(detail).into());
         }
     };
-    let consent = auth::consent_naming(&request, Naming::Nothing);
+    let consent = auth::consent_with_naming(&request, Naming::Nothing);
     service.change_layout(&consent, change).await?;
     Ok(uncached_json(service.placement().await?))
 }

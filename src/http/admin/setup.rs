@@ -81,7 +81,7 @@ pub(crate) async fn apply(
         } else {
             Naming::File
         };
-        let consent = auth::consent_naming(&request, naming);
+        let consent = auth::consent_with_naming(&request, naming);
         plan.apply(&consent).await?
     };
     // The audit log lists only changes that were really made.

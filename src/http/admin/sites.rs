@@ -612,7 +612,7 @@ async fn update_site(
     if let Some(site) = change(bucket.and_then(|bucket| bucket.config.site).as_ref())? {
         consequences.extend(Box::pin(service.side_effects_of_site(name, &site)).await?);
     }
-    let consent = auth::consent_naming(request, naming);
+    let consent = auth::consent_with_naming(request, naming);
     service.accept(&consent, consequences)?;
     if mode == Mode::DryRun {
         auth::note_routine(request);

@@ -15,12 +15,12 @@ use super::{principal, service_of};
 /// Returns the consent of a request that asks for all its consequences, and so needs no
 /// confirmation.
 pub(crate) fn consent(request: &HttpRequest) -> Rc<Consent> {
-    consent_naming(request, Naming::Everything)
+    consent_with_naming(request, Naming::Everything)
 }
 
 /// Returns the consent of a request that has passed [`super::admit`]. `naming` says which
 /// consequences need no confirmation. The request keeps the consent for [`note_consequences`].
-pub(crate) fn consent_naming(request: &HttpRequest, naming: Naming) -> Rc<Consent> {
+pub(crate) fn consent_with_naming(request: &HttpRequest, naming: Naming) -> Rc<Consent> {
     let header = request.headers().get(CONFIRM);
     let confirmation = header.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     let consent = Rc::new(Consent::new(principal(request), naming, confirmation));

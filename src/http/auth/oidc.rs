@@ -82,7 +82,7 @@ pub(crate) async fn container_credentials(
     let (key, subject) = service
         .assume_role(token.unwrap_or_default(), role, terms, plain_from)
         .await?;
-    audit_issue(&request, &key.id, &subject.name);
+    note_issued_key(&request, &key.id, &subject.name);
     Ok(uncached_json(CredentialsResponse {
         access_key_id: key.id,
         secret_access_key: key.secret.reveal().to_owned(),
@@ -105,7 +105,7 @@ pub(crate) async fn begin_sign_in(
     service: Data<Service>,
     guards: Data<Guards>,
 ) -> Result<HttpResponse, HttpError> {
-    check_sign_in_is_safe(&request, &service, &guards)?;
+    admit_sign_in(&request, &service, &guards)?;
     let console = format!("{}/", base_url_of(&request, &service.settings));
     if needs_redirect_to_console(&request, &console) {
         let same_route_at_console = format!(
@@ -163,13 +163,13 @@ pub(crate) async fn finish_sign_in(
     service: Data<Service>,
     guards: Data<Guards>,
 ) -> Result<HttpResponse, HttpError> {
-    check_sign_in_is_safe(&request, &service, &guards)?;
+    admit_sign_in(&request, &service, &guards)?;
     let (name, scope) = cookie_name_and_scope(&request, &service);
     let cookie = sent_cookie(&request, name).unwrap_or_default();
     let (key, person) = service
         .finish_sign_in(cookie, &query.state, &query.code, query.iss.as_deref())
         .await?;
-    audit_issue(&request, &key.id, &person);
+    note_issued_key(&request, &key.id, &person);
     let expired_cookie = format!("{name}=; {scope}; Max-Age=0");
     Ok(HttpResponse::Ok()
         .insert_header((header::SET_COOKIE, expired_cookie))
@@ -181,14 +181,11 @@ pub(crate) async fn finish_sign_in(
         }))
 }
 
-/// Checks that a session may be handed to this browser: under one of the node's own names, which no
-/// site can take later, and not in plain form across the internet. Also marks the response as
-/// private.
-fn check_sign_in_is_safe(
-    request: &HttpRequest,
-    service: &Service,
-    guards: &Guards,
-) -> Result<(), Error> {
+/// Marks the response as private, and fails unless this browser may safely get a session.
+///
+/// The request must use one of the API's own host names, because a site could later be given any
+/// other name. And the session's secret must not cross the internet unencrypted.
+fn admit_sign_in(request: &HttpRequest, service: &Service, guards: &Guards) -> Result<(), Error> {
     allow(request, Exposure::Private);
     if let Some(name) = guards.hosts.unreserved_name(request.head()) {
         let why = format!(
@@ -230,7 +227,7 @@ fn sent_cookie<'a>(request: &'a HttpRequest, name: &str) -> Option<&'a str> {
 }
 
 /// Notes for the audit trail that `subject` has got the key `key_id`, as a routine entry.
-fn audit_issue(request: &HttpRequest, key_id: &str, subject: &str) {
+fn note_issued_key(request: &HttpRequest, key_id: &str, subject: &str) {
     note(request, |details| {
         details.action = Some(Action::Routine);
         details.subject = Some(format!("{key_id} for {}", subject.escape_debug()));

@@ -125,12 +125,12 @@ async fn remove(
 
     // An object of this node's owner is deleted through its bucket, and anything else as a blob.
     let place = record.place().filter(|_| !service.is_foreign_object(blob));
-    remove_from(request, service, place, blob).await
+    delete_and_respond(request, service, place, blob).await
 }
 
 /// Deletes `blob` under the request's preconditions, and builds the response. `place` is the
 /// blob's bucket and key, if it is an object of this node's owner.
-pub(crate) async fn remove_from(
+pub(crate) async fn delete_and_respond(
     request: &HttpRequest,
     service: &Service,
     place: Option<(&str, &str)>,

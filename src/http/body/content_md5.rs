@@ -61,18 +61,20 @@ pub(crate) fn verified<E: From<PayloadError>>(
     expected: Option<[u8; 16]>,
     stages: Stages,
 ) -> impl Stream<Item = Result<Bytes, E>> + Unpin {
-    // The stage is `None` if no digest is expected, or once the digest has been checked.
+    // The stream passes on the chunks, then compares the digest, and then ends. `stage` is `None`
+    // after the comparison, and from the start if no digest is expected.
     let mut stage = expected.map(|_| stages.begin(Md5::new(), |md5, bytes| md5.update(bytes)));
-    let mut has_ended = false;
+    let mut has_body_ended = false;
     stream::poll_fn(move |context| {
         let Some(hasher) = &mut stage else {
-            // There is nothing to check. But `chunks` must not be polled again after its end.
-            if has_ended {
+            if has_body_ended {
+                // The digest has been compared, and `chunks` must not be polled after its end.
                 return Poll::Ready(None);
             }
+            // No digest is expected.
             return chunks.poll_next_unpin(context);
         };
-        if !has_ended {
+        if !has_body_ended {
             ready!(hasher.poll_ready(context)).map_err(PayloadError::Io)?;
             if let Some(chunk) = ready!(chunks.poll_next_unpin(context)) {
                 if let Ok(bytes) = &chunk {
@@ -80,7 +82,7 @@ pub(crate) fn verified<E: From<PayloadError>>(
                 }
                 return Poll::Ready(Some(chunk));
             }
-            has_ended = true;
+            has_body_ended = true;
         }
 
         // All chunks have been passed on. Wait for their digest, and compare it.

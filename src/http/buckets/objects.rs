@@ -15,7 +15,7 @@ use gossip_cdn_service::buckets::metadata;
 use gossip_cdn_service::{Error, Service};
 
 use crate::auth::may::{Anybody, May, MayCreate, MayDelete, MayRead, Target as _};
-use crate::blobs::delete::remove_from;
+use crate::blobs::delete::delete_and_respond;
 use crate::blobs::download::{self, DownloadQuery, StaleQuery};
 use crate::blobs::upload::{Target, Upload, UploadQuery};
 use crate::errors::{self, HttpError};
@@ -241,7 +241,7 @@ pub(crate) async fn delete_object(
     }
 
     let place = (path.bucket.as_str(), path.key.as_str());
-    match remove_from(&request, &service, Some(place), path.id()).await {
+    match delete_and_respond(&request, &service, Some(place), path.id()).await {
         Ok(response) => Ok(response),
         Err(Error::UnknownBlob) => Err(Error::UnknownKey.into()),
         Err(error) => Err(error.into()),

@@ -13,7 +13,7 @@ use gossip_cdn_setup::bucket_edit::{BucketEdit, READ_ACTIONS, editable_settings}
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::check_consistency;
+use super::refuse_strong_at_guest;
 use crate::auth::may::{May, MayAdmin, WholeBucket};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
@@ -105,9 +105,8 @@ pub(crate) async fn edit_settings(
     let apply = |config: &mut BucketConfig| {
         let was_eventual = config.is_eventual;
         edit.apply(&name, &owner, config)?;
-        // A guest's bucket cannot become strong.
         let becomes_strong = was_eventual && !config.is_eventual;
-        check_consistency(&service, becomes_strong.then_some(Consistency::Strong))
+        refuse_strong_at_guest(&service, becomes_strong.then_some(Consistency::Strong))
     };
     let consent = auth::consent(&request);
     service.buckets.configure(&consent, &name, apply).await?;

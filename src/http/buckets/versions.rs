@@ -227,7 +227,7 @@ pub(crate) async fn restore_folder(
         next,
     } = service
         .revert(
-            &auth::consent_naming(&request, Naming::Nothing),
+            &auth::consent_with_naming(&request, Naming::Nothing),
             &name,
             &query.prefix,
             &query.after,

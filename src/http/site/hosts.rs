@@ -163,7 +163,7 @@ impl Files for SiteBucket<'_> {
             Ok(routed) => {
                 // Only a release has passwords of its own, and this site has no releases.
                 let release_passwords = &[];
-                // Even without a route, the requested file may be sent: through a shared link, or
+                // With `NotFound`, the requested file may still be sent: through a shared link, or
                 // by the id of a version. So its guards are checked too.
                 let requested = &routed.path.key;
                 if routed.route == Route::NotFound && !is_folder(requested) {
@@ -223,6 +223,9 @@ enum Dates {
 /// A request for a plain bucket that its client may make.
 struct Routed {
     path: KeyPath,
+    /// What the bucket's rules make of `path`. [`Route::NotFound`] need not end in an error: it
+    /// leaves the request to the usual handling of objects, which also serves shared links and
+    /// earlier versions.
     route: Route,
     /// The bucket's rules for redirects and headers.
     rules: Arc<Rules>,
@@ -247,7 +250,8 @@ impl SiteBucket<'_> {
 
         let (rules, route) = if auth::carried_link(request).is_some() {
             // No rules apply, because a redirect or a header could pass the link on to another
-            // server. With `NotFound`, the usual handling of objects answers, and honours the link.
+            // server. `NotFound` leaves the request to the usual handling of objects, which honours
+            // the link.
             (Arc::default(), Route::NotFound)
         } else {
             self.find_route(&path).await?
@@ -265,8 +269,8 @@ impl SiteBucket<'_> {
             return Err(Error::WrongRule(Box::new(error)));
         }
 
-        // A guard opens only the current object. Without this, the usual handling of a missing
-        // file could show an earlier version of it, or a folder of its name.
+        // A guard opens only the current object, and there is none. Fail here, because the usual
+        // handling of objects could show an earlier version, or a folder of that name.
         if checks.opens_private_file() && route == Route::NotFound {
             return Err(Error::UnknownKey);
         }
@@ -301,8 +305,9 @@ impl SiteBucket<'_> {
             let blob = None;
             auth::admit(request, service, Some(path.clone()), blob).await?;
         }
-        // An open node (one without access keys) treats every client as fully authorized. But a
-        // site's visitors need reads only as fresh as those of anonymous clients.
+        // On an open node every client has all rights, so its reads would wait for a barrier like
+        // those of a client with a key. A site's visitors should not wait, so they read as
+        // anonymous clients do.
         if !service.settings.is_locked {
             let freshness = Rc::new(Freshness::anonymous());
             request.extensions_mut().insert(freshness);

@@ -68,28 +68,37 @@ impl Attestation {
 
     /// Returns who has signed `digest`, or `None` if any signature is invalid.
     pub fn verify(&self, digest: ContentHash) -> Option<Signer> {
-        // In an open network there is no chain, and the node's own key stands for both the
-        // network's and the owner's. With a chain, these values are replaced below.
-        let mut signer = Signer {
-            node: NodeId::from_public_key(&self.first.0),
-            membership: None,
-            keys: [self.first; 2],
+        let present_key = match &self.chain {
+            Some(chain) => chain.present_key(self.first)?,
+            None => self.first,
         };
-        let mut present_key = self.first;
-        if let Some(chain) = &self.chain {
-            present_key = chain.present_key(self.first)?;
-            let owner_key = match &chain.admission.charter {
-                Some(charter) => charter.key,
-                // Only a guest has a charter. The founder's key is the network's.
-                None => chain.network.key,
-            };
-            signer.membership = Some((chain.network.id, chain.admission.owner()));
-            signer.keys = [chain.network.key, owner_key];
-        }
         let message = signed_bytes(self.chain.as_ref(), digest);
         present_key
             .has_signed(&message, self.signature)
-            .then_some(signer)
+            .then(|| self.claimed_signer())
+    }
+
+    /// Returns the signer that this attestation names, without checking any signature.
+    fn claimed_signer(&self) -> Signer {
+        let node = NodeId::from_public_key(&self.first.0);
+        let Some(chain) = &self.chain else {
+            // In an open network, the node's key stands for both the network's and the owner's.
+            return Signer {
+                node,
+                membership: None,
+                keys: [self.first; 2],
+            };
+        };
+        let owner_key = match &chain.admission.charter {
+            Some(charter) => charter.key,
+            // Only a guest has a charter. The founder's key is the network's.
+            None => chain.network.key,
+        };
+        Signer {
+            node,
+            membership: Some((chain.network.id, chain.admission.owner())),
+            keys: [chain.network.key, owner_key],
+        }
     }
 }
 

@@ -147,7 +147,7 @@ impl BucketConfig {
         {
             prefixes.extend(policy.public_prefixes(name));
         }
-        // A `Deny` may close a whole prefix again.
+        // Drop each prefix that a `Deny` closes completely.
         prefixes.retain(|prefix| self.publishes_folder(name, prefix) != Truth::No);
         prefixes
     }
@@ -273,8 +273,8 @@ impl BucketConfig {
     }
 }
 
-/// Returns the stricter of two settings of encryption. `None` leaves the choice to the owner's
-/// settings, so it may be stricter than `false`, but not than `true`.
+/// Returns the stricter of two settings of encryption. The order is `Some(true)`, `None`,
+/// `Some(false)`: `None` leaves the choice to the owner's settings, which may turn encryption on.
 fn stricter_encryption(ours: Option<bool>, theirs: Option<bool>) -> Option<bool> {
     match (ours, theirs) {
         (Some(true), _) | (_, Some(true)) => Some(true),

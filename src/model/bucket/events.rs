@@ -170,9 +170,9 @@ impl Writer {
 }
 
 impl EventHeaders {
-    /// Returns the headers of the object in `payload`, as an event carries them: those of an
-    /// encrypted object stay encrypted. Returns `None` if these are too large for an event, or if a
-    /// plain payload is not an object.
+    /// Returns the headers of the object in `payload`, as an event carries them. The headers of an
+    /// encrypted object stay encrypted. Returns `None` if the encrypted headers are too large for
+    /// an event, or if a plain payload is not an object.
     pub fn of(payload: &Payload) -> Option<Self> {
         let Some(fields) = payload.encrypted_fields() else {
             return Some(Self::without_thumbnail(payload.object()?.headers.clone()));

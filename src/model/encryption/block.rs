@@ -106,7 +106,7 @@ impl BlockKey {
     }
 
     /// Returns `hash` XOR the mask. That hides a plain hash, and reveals a hidden one.
-    fn masked(&self, hash: ContentHash) -> ContentHash {
+    fn toggle_mask(&self, hash: ContentHash) -> ContentHash {
         ContentHash(std::array::from_fn(|at| hash.0[at] ^ self.mask[at]))
     }
 
@@ -146,7 +146,7 @@ impl Keyring {
     pub fn plain_block(&self, blob: BlobId, segment: &Segment) -> Result<Block, KeyError> {
         let mut plain = segment.plain;
         if let Some(encryption) = &segment.encryption {
-            plain.hash = self.block_key(blob, encryption)?.masked(plain.hash);
+            plain.hash = self.block_key(blob, encryption)?.toggle_mask(plain.hash);
         }
         Ok(plain)
     }
@@ -156,8 +156,9 @@ impl BlockEncryptor {
     /// Takes the next plain bytes of the block, and returns the encrypted chunks that are complete.
     /// The rest waits for the next call, or for [`Self::last_chunk`].
     pub fn update(&mut self, mut bytes: &[u8]) -> Vec<u8> {
+        // Before `chunk_start`, `stored` has encrypted chunks. From there on, it collects the next
+        // plain chunk, which is then encrypted in place.
         let mut stored = take(&mut self.pending);
-        // Chunks are encrypted in place in `stored`. The one at `chunk_start` is still plain.
         stored.reserve(bytes.len() + (bytes.len() / CHUNK + 1) * TAG);
         let mut chunk_start = 0;
         while !bytes.is_empty() {
@@ -177,7 +178,8 @@ impl BlockEncryptor {
         stored
     }
 
-    /// Encrypts the remaining bytes as the last chunk, and returns it. It is empty if the block is.
+    /// Encrypts the remaining bytes as the last chunk, and returns that chunk. An empty block has
+    /// no chunk, so the result is then empty.
     pub fn last_chunk(&mut self) -> Vec<u8> {
         let mut stored = take(&mut self.pending);
         if !stored.is_empty() {
@@ -193,7 +195,7 @@ impl BlockEncryptor {
         Segment {
             block,
             plain: Block {
-                hash: self.key.masked(plain.hash),
+                hash: self.key.toggle_mask(plain.hash),
                 size: plain.size,
             },
             encryption: Some(BlockEncryption {
@@ -221,8 +223,9 @@ impl BlockEncryptor {
 impl BlockDecryptor {
     /// Takes the next stored bytes, and returns the wanted bytes of the chunks that are complete.
     pub fn update(&mut self, mut stored: &[u8]) -> Result<Vec<u8>, KeyError> {
+        // Before `chunk_start`, `plain` has decrypted bytes. From there on, it collects the next
+        // encrypted chunk, which is decrypted in place when it is complete.
         let mut plain = take(&mut self.pending);
-        // Chunks are decrypted in place in `plain`. The one at `chunk_start` is still encrypted.
         plain.reserve(stored.len());
         let mut chunk_start = 0;
         while !stored.is_empty() {
@@ -254,9 +257,9 @@ impl BlockDecryptor {
         self.wanted.is_empty()
     }
 
-    /// Decrypts a chunk in place, moves its wanted bytes to its beginning, and returns their
-    /// number. Removes them from `self.wanted`. Fails if the chunk was altered, or has no wanted
-    /// byte.
+    /// Decrypts `chunk` in place, and moves the wanted bytes to the front of it. Returns how many
+    /// these are, and advances `self.wanted` past them. Fails if the chunk was altered, or has no
+    /// wanted byte.
     fn open(&mut self, chunk: &mut [u8], index: u64, is_last: bool) -> Result<usize, KeyError> {
         let plain = self
             .key

@@ -218,7 +218,8 @@ impl Keyring {
         let mut doubtful = Vec::new();
         for entry in &stored.0 {
             let keys = keyring.decrypt(EarlierKeys::blob(owner), entry);
-            if Some(entry.key()) == current_id {
+            let is_under_current_key = Some(entry.key()) == current_id;
+            if is_under_current_key {
                 trusted.extend(keys.unwrap_or_default());
             } else {
                 doubtful.extend(keys.unwrap_or_default());
@@ -258,8 +259,8 @@ impl Keyring {
         keys.find(|key| key.id == id).ok_or(KeyError::Missing(id))
     }
 
-    /// Fails unless the record `blob` belongs to the owner of these keys. Otherwise a guest could
-    /// copy encrypted content into a record of its own, and have a node decrypt it.
+    /// Fails unless the record `blob` belongs to the owner of these keys. Without this check, a
+    /// guest could copy encrypted content into a record of its own, and have a node decrypt it.
     fn check_owner(&self, blob: BlobId) -> Result<(), KeyError> {
         if blob.owner() == Some(self.owner) {
             Ok(())

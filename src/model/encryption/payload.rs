@@ -185,19 +185,19 @@ impl Payload {
 
     /// Checks that the record `blob` may store this payload, as far as encryption goes.
     ///
-    /// A payload without encrypted fields has no encrypted blocks, except for one kind of part of
-    /// an unfinished upload. A payload with encrypted fields belongs to an owner, has only
-    /// encrypted blocks, has none of the hidden fields in plain form, and keeps to the limits on
-    /// their sizes. A decrypted payload is never stored.
+    /// - The payload of a plain file has no encrypted blocks.
+    /// - The payload of an encrypted file belongs to an owner, and has only encrypted blocks. Its
+    ///   digests and headers are only in the encrypted fields, whose sizes are limited.
+    /// - The form [`PayloadEncryption::Decrypted`] is never stored.
     pub(crate) fn validate_encryption(&self, blob: BlobId) -> Result<(), ObjectError> {
         let segments = self.list.as_slice();
         let encrypted = segments.iter().filter(|one| one.encryption.is_some());
         let encrypted_size: u64 = encrypted.map(|segment| segment.plain.size).sum();
         let is_valid = match &self.encryption {
             PayloadEncryption::None => {
-                // A node writes a long upload as parts of its own, which hold the blocks until the
-                // rest arrives. Unlike a client's part of a multipart upload, such a part has no
-                // digests to hide, so only its blocks are encrypted.
+                // There is one exception. While a long upload arrives, the node keeps its blocks in
+                // internal parts. Such a part has no digests to hide, so it has no encrypted fields
+                // even if its blocks are encrypted.
                 let is_internal_part = self.part().is_some_and(|part| part.multipart.is_none());
                 encrypted_size == 0 || is_internal_part
             }
@@ -221,7 +221,7 @@ impl Payload {
     /// Returns the GUID to which the encrypted fields of this payload are bound. For an object,
     /// that is the GUID of its key, so that they stay readable when the version is archived. For
     /// any other payload, it is `blob`.
-    fn home(&self, blob: BlobId) -> BlobId {
+    fn bound_id(&self, blob: BlobId) -> BlobId {
         match (self.object(), blob.owner()) {
             (Some(object), Some(owner)) => BlobId::of_key(owner, &object.bucket, &object.key),
             _ => blob,
@@ -230,32 +230,35 @@ impl Payload {
 }
 
 impl DataKey {
-    /// Returns a hash of `value`, which is the `field` of the file with the GUID `home`.
-    fn keyed(&self, home: BlobId, field: &str, value: &[u8]) -> ContentHash {
-        let inputs = [home.0.as_bytes(), field.as_bytes(), value];
+    /// Returns a hash of `value`, which is the `field` of the file with the GUID `bound_id`.
+    fn keyed(&self, bound_id: BlobId, field: &str, value: &[u8]) -> ContentHash {
+        let inputs = [bound_id.0.as_bytes(), field.as_bytes(), value];
         ContentHash(self.keyed_hash("gossip-cdn 2027 keyed digest", &inputs))
     }
 
     /// Returns the stored form of a file's `hash`. Its first half depends only on the first half of
     /// `hash`, which is all that a client's precondition has.
-    fn keyed_content_hash(&self, home: BlobId, hash: ContentHash) -> ContentHash {
-        let mut keyed = self.keyed(home, "hash", &hash.0);
-        keyed.0[..16].copy_from_slice(&self.keyed(home, "hash", &hash.tag()).tag());
+    fn keyed_content_hash(&self, bound_id: BlobId, hash: ContentHash) -> ContentHash {
+        let mut keyed = self.keyed(bound_id, "hash", &hash.0);
+        keyed.0[..16].copy_from_slice(&self.keyed(bound_id, "hash", &hash.tag()).tag());
         keyed
     }
 }
 
 impl Keyring {
-    /// Returns `payload` as the record `blob` stores it. Only a payload in the form
-    /// [`PayloadEncryption::Decrypted`] changes.
+    /// Encrypts the digests and the headers of `payload`, so that the record `blob` can store it.
+    ///
+    /// The form [`PayloadEncryption::Decrypted`] marks an encrypted file in which these are still
+    /// plain. A payload in any other form is returned unchanged.
     pub fn encrypt_payload(&self, blob: BlobId, mut payload: Payload) -> Result<Payload, KeyError> {
         if payload.encryption != PayloadEncryption::Decrypted {
             return Ok(payload);
         }
         let key = self.key_for(blob)?;
-        let home = payload.home(blob);
-        // A payload without a SHA-256 has got its hash by joining the hashes of its blocks, which
-        // are masked. Join the plain hashes instead, so that the summary gets the real one.
+        let bound_id = payload.bound_id(blob);
+        // If the payload has no SHA-256, its hash was computed from the hashes of its blocks. Those
+        // are masked in an encrypted file. The summary needs the real hash, so compute it again
+        // from the unmasked ones.
         if payload.sha256.is_none() && !payload.list.is_empty() {
             let segments = payload.list.as_slice().iter();
             let blocks = segments.map(|segment| self.plain_block(blob, segment));
@@ -276,12 +279,12 @@ impl Keyring {
         // Replace the hash by a keyed one. Only an empty file keeps its hash, which is no secret,
         // and names its only block.
         if !payload.list.is_empty() {
-            payload.hash = key.keyed_content_hash(home, payload.hash);
+            payload.hash = key.keyed_content_hash(bound_id, payload.hash);
         }
         payload.encryption = PayloadEncryption::Encrypted(Arc::new(EncryptedFields {
-            keyed_tag: key.keyed(home, "entity tag", summary.entity_tag().as_bytes()),
-            summary: key.encrypt(home, &summary),
-            details: key.encrypt(home, &details),
+            keyed_tag: key.keyed(bound_id, "entity tag", summary.entity_tag().as_bytes()),
+            summary: key.encrypt(bound_id, &summary),
+            details: key.encrypt(bound_id, &details),
             headers_size,
         }));
         Ok(payload)
@@ -294,9 +297,9 @@ impl Keyring {
         let Some(fields) = stored.encrypted_fields() else {
             return Ok(payload);
         };
-        let home = stored.home(blob);
-        let summary = self.decrypt(home, &fields.summary)?;
-        let mut details = self.decrypt(home, &fields.details)?;
+        let bound_id = stored.bound_id(blob);
+        let summary = self.decrypt(bound_id, &fields.summary)?;
+        let mut details = self.decrypt(bound_id, &fields.details)?;
         // Fail now, rather than in the middle of a download, if the key of a block is missing.
         for segment in stored.list.as_slice() {
             if let Some(encryption) = segment.encryption {
