@@ -161,9 +161,11 @@ impl TrashEntry {
         }
     }
 
-    /// Corrects this entry with that of a `later` upload of the same file. If the later upload has
-    /// replaced this version, the removal was no later than that. If it was not public, this
-    /// version does not count as public either, because the file may have been made private.
+    /// Corrects this entry with the entry of a `later` upload of the same file.
+    ///
+    /// If `later` was not public, this version does not count as public either, because the file
+    /// may have been made private. If `later` has replaced this version, the time of removal is at
+    /// most the time of that upload.
     pub fn learn_from_later(&mut self, later: &Self) {
         self.was_public &= later.was_public;
         // In a bucket with versioning, a later upload archives this version instead of removing it.

@@ -72,7 +72,7 @@ impl AdminKey {
         let is_private = fs::symlink_metadata(&path)
             .is_ok_and(|metadata| metadata.mode() & GROUP_AND_OTHERS == 0);
         // A file that cannot be read or decrypted counts as empty, and so is replaced.
-        let stored = read_start(&path).unwrap_or_default();
+        let stored = read_key_file(&path).unwrap_or_default();
         let plain = keys.decrypt(FILE_NAME, &stored).unwrap_or_default();
         let found = Self::parse(&plain, &path).filter(|key| is_private && key.node == node);
 
@@ -125,7 +125,7 @@ impl AdminKey {
             let why = format!("{} is not a private folder", folder.display());
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
-        if read_start(&self.file).as_deref() == Some(self.line().as_bytes()) {
+        if read_key_file(&self.file).as_deref() == Some(self.line().as_bytes()) {
             return Ok(());
         }
         write_new(&self.file, self.line().as_bytes())
@@ -171,7 +171,7 @@ impl AdminKey {
     /// Reads the key in the file at `path`. Returns `None` if the file is not named [`FILE_NAME`],
     /// cannot be read, or holds something else.
     pub fn read(path: &Path) -> Option<Self> {
-        Self::parse(&read_start(path)?, path)
+        Self::parse(&read_key_file(path)?, path)
     }
 
     /// Parses what [`Self::line`] returns. `path` is the file that `line` comes from.
@@ -197,7 +197,7 @@ impl AdminKey {
 
 /// Reads up to [`MAX_LENGTH`] bytes of a key file. Returns `None` if that fails, or if `path` is
 /// not a regular file that is named [`FILE_NAME`].
-fn read_start(path: &Path) -> Option<Vec<u8>> {
+fn read_key_file(path: &Path) -> Option<Vec<u8>> {
     if !path.ends_with(FILE_NAME) || !path.is_file() {
         return None;
     }

@@ -139,8 +139,8 @@ impl<S: Send + 'static> Stage<S> {
             }
             shared.waiting = Some(context.waker().clone());
         }
-        // The queue is full. A job wakes this task when it takes the queue. The job is polled too,
-        // in order to notice if it fails.
+        // The queue is full, so make sure that a job runs. The job wakes this task when it takes
+        // the queue. Polling the job reports its failure, or its end, which leaves the queue empty.
         self.flush();
         self.poll_job(context)
     }

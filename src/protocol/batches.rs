@@ -47,7 +47,8 @@ impl<T> Batches<T> {
         }
     }
 
-    /// Takes the items whose calls are due, with their nodes.
+    /// Takes the items whose calls are due, with their nodes. The next call to each of those nodes
+    /// then waits until [`Self::on_ended`], or for [`LONGEST_WAIT`].
     pub(crate) fn take_due(&mut self, now: Instant) -> Vec<(NodeId, Vec<T>)> {
         // An empty batch is kept only to delay the next call, until its `send_at`.
         self.0.retain(|_, batch| {

@@ -332,12 +332,13 @@ impl Driver {
 
     /// Starts a call to another node.
     fn start_call(&self, call: OwnCall, target: Target, request: Envelope<Request>) {
-        // This is `Some` for the periodic gossip exchange, whose success is recorded below.
+        // Announce the call on the change feed. If it is a gossip exchange, it is recorded for the
+        // network map once it has succeeded.
         let exchange = self.core.changes.on_call(target.id, &request.body);
         let has_bytes = request.body.pieces().iter().any(|piece| piece.has_bytes);
         let answer: LocalBoxFuture<_> = if has_bytes {
             let push = Push::new(&self.store, target, request);
-            // A transfer worker sends many bytes, so that they do not hold up the core's thread.
+            // Sending many bytes would hold up the core's thread, so a transfer worker does that.
             if push.is_bulky() {
                 Box::pin(self.transfers.push(push))
             } else {

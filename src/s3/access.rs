@@ -231,7 +231,7 @@ impl AccessCheck {
 /// Returns whether `operation` only reads, and can be open to everybody.
 fn is_public_read(operation: &str) -> bool {
     Operation::named(operation)
-        .is_some_and(|Operation { action, .. }| action.is_reading() && action.is_for_strangers())
+        .is_some_and(|Operation { action, .. }| action.is_reading() && action.can_be_public())
 }
 
 /// Returns whether the request comes from a page whose origin the operator has allowed.
@@ -316,7 +316,7 @@ impl Call {
         // Only a few operations can work without an access key, and none with a wrong one.
         let supported = Operation::named(operation);
         let needs_key = match &supported {
-            Some(known) => !known.action.is_for_strangers(),
+            Some(known) => !known.action.can_be_public(),
             None => true,
         };
         if needs_key || self.principal.is_rejected() {

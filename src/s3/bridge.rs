@@ -77,7 +77,9 @@ async fn serve_unboxed(mut received: ServiceRequest) -> actix_web::Result<Servic
     let access = Rc::new(AccessCheck::new(&request));
     let response = match handle(&access).await {
         Ok(response) => response,
-        Err(error) if marks::is_for_sts(&request.http) => Response::Actix(sts::refuse(&error)),
+        Err(error) if marks::is_for_sts(&request.http) => {
+            Response::Actix(sts::error_response(&error))
+        }
         Err(error) => Response::S3s(error.into_response(&request).map_err(Problem::internal)?),
     };
     let response = finish(&access, response);

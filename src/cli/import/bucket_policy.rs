@@ -161,7 +161,7 @@ fn needs_key(name: &str) -> bool {
     match name.parse() {
         // A client without a key can abort the uploads that it has begun.
         Ok(Action::AbortMultipartUpload) => false,
-        Ok(action) => !Action::is_for_strangers(action),
+        Ok(action) => !Action::can_be_public(action),
         Err(_) => true,
     }
 }

@@ -36,8 +36,8 @@ impl SecretField for Authors {
 impl Author {
     /// Creates the author with the name `by`, which is truncated to [`MAX_AUTHOR`].
     ///
-    /// If `by` is an issued key, `issuer` is the author of that key. The result then remembers the
-    /// first issuers in that chain, as hashes of their names.
+    /// If `by` is an issued key, `issuer` is whoever has issued it. The new author inherits the
+    /// issuers of `issuer`, followed by `issuer` itself. Only the earliest `MAX_ISSUERS` stay.
     pub fn new(mut by: String, at: WallTime, issuer: Option<&Self>) -> Self {
         let mut issuers = Vec::new();
         if let Some(issuer) = issuer {

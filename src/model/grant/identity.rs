@@ -189,14 +189,14 @@ impl Identities {
     ) -> impl Iterator<Item = (&'a String, &'a Role)> {
         // The name is `PROVIDER:SUBJECT`.
         let provider = subject.name.split_once(':').map(|(provider, _)| provider);
-        let may_hold = |(name, value): (&String, &String)| {
+        let is_compatible = |(name, value): (&String, &String)| {
             let claim = subject.claims.get(name);
             claim.is_none_or(|claim| *claim == Claim::Omitted || claim.has(value))
         };
         self.roles.iter().filter(move |(name, role)| {
             Some(role.provider.as_str()) == provider
                 && !subject.roles.contains_key(*name)
-                && role.claims.iter().all(may_hold)
+                && role.claims.iter().all(is_compatible)
         })
     }
 }

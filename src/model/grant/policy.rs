@@ -155,7 +155,7 @@ impl Statement {
     fn public_reads(&self) -> Vec<&'static str> {
         let mut names = Vec::new();
         for &action in Action::ALL {
-            if self.actions.contains(action) && action.is_reading() && action.is_for_strangers() {
+            if self.actions.contains(action) && action.is_reading() && action.can_be_public() {
                 names.push(action.name());
             }
         }
@@ -287,7 +287,7 @@ impl Policy {
     /// although they have the same credential.
     pub fn depends_on_circumstances(&self) -> bool {
         let mut conditions = self.statements.iter().flat_map(|it| &it.conditions);
-        conditions.any(Condition::tests_circumstances)
+        conditions.any(Condition::tests_client)
     }
 
     /// Returns where this policy may allow `requester` something. For each resource of an `Allow`,

@@ -246,8 +246,8 @@ impl Permission {
 
         let objects = place.pattern(&[Piece::Text(format!("/{}", place.prefix())), Piece::AnyText]);
         let prefix_condition = vec![Condition::on_prefix(place.prefix())];
+        // `keys` is empty for a whole bucket, ends in `*` for a pattern, and in `/` for a folder.
         let is_whole_bucket = place.keys.is_empty();
-        // The third kind of place, a folder, ends in a slash.
         let is_key_pattern = place.keys.ends_with('*');
         let on_object = |action: Action| action.kind() == ActionKind::Object;
         let on_bucket = |action: Action| {

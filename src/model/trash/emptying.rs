@@ -27,16 +27,17 @@ pub struct Emptying {
 pub struct Emptyings(pub BTreeSet<Emptying>);
 
 impl Emptying {
-    /// Returns whether `entry` may have been in the trash when this emptying was ordered. `learned`
-    /// is when this node learned of the emptying.
-    ///
-    /// A node that was away sees only the last of the writes that it has missed. An earlier one may
-    /// have removed the version before the emptying, so the answer is true in that case too.
-    pub fn may_follow(&self, entry: &TrashEntry, learned: WallTime) -> bool {
-        let was_removed = entry.time() <= self.time;
-        let existed = entry.version.date().time <= self.time;
+    /// Returns whether this emptying may have been ordered after `entry` went into the trash.
+    /// `learned` is when this node learned of the emptying.
+    pub fn may_postdate(&self, entry: &TrashEntry, learned: WallTime) -> bool {
+        if entry.time() <= self.time {
+            return true;
+        }
+        // The entry's time may be too late, because a node that was away sees only the last of the
+        // writes that it has missed. An earlier one of them may have removed the version.
+        let existed_at_emptying = entry.version.date().time <= self.time;
         let was_removed_before_learning = entry.time() <= learned;
-        was_removed || (existed && was_removed_before_learning)
+        existed_at_emptying && was_removed_before_learning
     }
 
     /// Returns whether this emptying removes every entry that `other` removes.

@@ -718,7 +718,7 @@ impl<S: Store> Node<S> {
         let is_awaited = may_be_pushed
             && self
                 .placement
-                .await_push(members, missing.clone(), holders, now.instant);
+                .delay_fetch_for_push(members, missing.clone(), holders, now.instant);
         if !is_awaited {
             let waiter = None;
             self.transfers.want(missing, &holders, waiter, now.instant);

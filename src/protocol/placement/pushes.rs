@@ -187,7 +187,7 @@ impl Placement {
     /// Schedules the fetch of a block from `holders` after [`PUSH_WAIT`], so that its push can
     /// arrive first. Returns false, and schedules nothing, if no push is likely or too many blocks
     /// wait. The caller should then fetch the block at once.
-    pub(crate) fn await_push(
+    pub(crate) fn delay_fetch_for_push(
         &mut self,
         members: &Membership,
         missing: Missing,

@@ -101,8 +101,8 @@ impl Recipe {
         self.witnesses.pop_front().map(RecipeStep::Ask)
     }
 
-    /// Returns the position of the cheapest source, skipping those at which the node `only_witness`
-    /// would compute the shard. That node would only confirm its own hashes.
+    /// Returns the position of the cheapest source that does not have the node `only_witness`
+    /// compute the shard. That node has computed the hashes, so it cannot confirm them.
     fn first_independent_source(&self, only_witness: Option<NodeId>) -> Option<usize> {
         self.sources.iter().position(|source| match *source {
             ShardSource::Copy(_) => true,

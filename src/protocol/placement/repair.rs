@@ -291,7 +291,8 @@ impl Placement {
             // Of several pieces, at least one is surplus.
             _ => false,
         };
-        // The store awaits a block whose copy is damaged or incomplete, for example.
+        // If the store still waits for the block, for example to replace a damaged copy, a round is
+        // needed anyway.
         Ok(has_right_pieces && !cx.records.store().awaits(block.hash)?)
     }
 

@@ -55,7 +55,8 @@ impl RepairQueue {
     /// Schedules a block that a write has just brought, like [`Self::check_soon`]. Also marks it as
     /// new for [`Self::take_new`], unless it was queued for another reason already.
     pub(super) fn check_new(&mut self, hash: ContentHash, now: Instant) {
-        let has_other_reason = self.attempts.contains_key(&hash) && !self.new.contains(&hash);
+        let was_queued = self.attempts.contains_key(&hash);
+        let has_other_reason = was_queued && !self.new.contains(&hash);
         self.check_soon(hash, now);
         // The queue may have been full.
         let is_queued = self.attempts.contains_key(&hash);

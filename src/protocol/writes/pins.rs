@@ -177,8 +177,8 @@ impl Pins {
     fn add(&mut self, cx: &Context<'_, impl Store>, log: Uuid, wanted: WantedPin, account: NodeId) {
         let key = PinKey::of(&wanted);
         let tail = cx.log.tail();
-        // A request is valid in its own period and the next one, which a long push may outlast. Its
-        // pin then gets the present period, so that the bytes stay until the requester has asked
+        // A request is valid in its own period and the next one. If it has expired during a long
+        // push, the pin gets the present period. The bytes then stay until the requester has asked
         // again.
         let has_expired = wanted.period + 2 <= tail.period();
         let period = if has_expired {
@@ -208,10 +208,11 @@ impl Pins {
             period: held.period,
         }));
 
-        // The write need not have waited for this node, so it may be decided already. The pin then
-        // ends in the same flush. An outcome from before the pin's period does not count.
+        // The write may have gone on without this node, and be decided already. The pin then ends
+        // in the same flush. An outcome from an earlier period than the pin's does not end it.
         let outcome = tail.outcome_of(key.request);
-        if outcome.is_some_and(|outcome| held.period <= outcome.period) {
+        let is_decided = outcome.is_some_and(|outcome| held.period <= outcome.period);
+        if is_decided {
             self.changes.push(PinChange::Remove(key.hash, key.request));
         } else {
             self.held.insert(key, held);
@@ -359,7 +360,8 @@ impl Pins {
         for wanted in pins {
             let blob = wanted.request.blob;
             let size = wanted.piece.size;
-            // A pin with a greater size counts again, because the bytes would have that size.
+            // Renewing a pin is free, unless the peer now states a greater size. Then it counts
+            // like a new pin.
             let held = self.held.get(&PinKey::of(wanted));
             let is_new = held.is_none_or(|held| held.size < size);
             let bytes_after = bytes.saturating_add(if is_new { size } else { 0 });
@@ -369,8 +371,9 @@ impl Pins {
                 || members
                     .member(from)
                     .is_some_and(|peer| may_write(peer, blob));
-            // A pin adds no record, so the disk only needs room for those that are pending.
-            let has_room = records.has_room_on_disk(0)
+            // A pin adds no record to those for which the disk needs room.
+            let new_records = 0;
+            let has_room = records.has_room_on_disk(new_records)
                 && !placement.is_over_quota(
                     members,
                     records.store(),
@@ -414,11 +417,11 @@ impl Pins {
         &mut self,
         cx: &mut Context<'_, impl Store>,
     ) -> Result<Vec<(PinCall, Vec<PinState>)>, StoreError> {
-        let is_planted_bug = |call: &WaitingCall| {
+        let skips_flush_by_bug = |call: &WaitingCall| {
             is_planted(Bug::PinNotDurable) && matches!(call.asker, Asker::Peer(..))
         };
         let durable_flush = self.last_durable_flush;
-        let is_ready = |call: &WaitingCall| call.flush <= durable_flush || is_planted_bug(call);
+        let is_ready = |call: &WaitingCall| call.flush <= durable_flush || skips_flush_by_bug(call);
 
         let mut own_answers = Vec::new();
         // A call is removed only when its answer is known. If the store fails before that, the call
@@ -428,7 +431,7 @@ impl Pins {
             for &(piece, refusal) in &self.calls[index].pieces {
                 states.push(match refusal {
                     Some(refusal) => refusal,
-                    None if is_planted_bug(&self.calls[index]) => PinState::Held(piece.piece),
+                    None if skips_flush_by_bug(&self.calls[index]) => PinState::Held(piece.piece),
                     None => state_of(cx.records, piece)?,
                 });
             }
@@ -462,7 +465,8 @@ impl Pins {
     /// Notes that this node has joined another log. Forgets which members were seen in the earlier
     /// one, and drops this node's own waiting calls without an answer. The pins stay.
     pub(super) fn on_joined(&mut self, now: Instant) {
-        // Until then, an answer may belong to a call that was made in the earlier log.
+        // The calls that this node has made in the earlier log may still be answered. Their answers
+        // do not show who is in the new log, so wait until those calls have timed out.
         self.trust_answers_at = now + 2 * SMALL_CALL;
         self.followers.clear();
         self.calls
@@ -476,11 +480,12 @@ impl Pins {
         if is_planted(Bug::OldPinsDropped) {
             return true;
         }
+        let has_records_of = |id: NodeId| self.followers.get(&id) == Some(&true);
         members
             .others()
             .map(|(member, _)| member)
             .filter(|member| member.state != MemberState::Forgotten && members.trusts(member.id))
-            .all(|member| self.followers.get(&member.id) == Some(&true))
+            .all(|member| has_records_of(member.id))
     }
 
     /// Periodically ends the pins whose requests have expired. If other pins are old, asks for a

@@ -33,7 +33,7 @@ pub(super) struct Changes {
 pub(super) struct News {
     events: Vec<EventData>,
     /// The blocks that may have been pushed to this node. A fetch announces its own.
-    blocks: BTreeSet<ContentHash>,
+    maybe_pushed: BTreeSet<ContentHash>,
 }
 
 /// An exchange that this node has begun. It is recorded only if the peer answers.
@@ -65,32 +65,34 @@ impl Changes {
                     && winner.writer != self.me
                     && let Some(block) = winner.content.payload().and_then(Payload::only_block)
                 {
-                    news.blocks.insert(block.hash);
+                    news.maybe_pushed.insert(block.hash);
                 }
             }
         }
-        news.blocks.extend(persist.newly_pinned());
-        news.blocks.extend(persist.newly_kept());
+        news.maybe_pushed.extend(persist.newly_pinned());
+        news.maybe_pushed.extend(persist.newly_kept());
         news
     }
 
-    /// Announces the `news` of a persist that is now durable in `store`: its events, and that this
-    /// node holds the blobs whose blocks have arrived with it.
+    /// Announces the `news` of a persist that has become durable.
     pub(super) fn on_durable(&self, news: News, store: &Store) {
         for event in news.events {
             self.feed.announce(event);
         }
-        for hash in news.blocks {
-            // `news` names the blocks that may have arrived. Only those that did are announced.
-            if store.holds(hash) != Ok(true) {
-                continue;
+        for hash in news.maybe_pushed {
+            if store.holds(hash) == Ok(true) {
+                self.announce_block(hash, store);
             }
-            let from_first = KeyHash(0);
-            let keys = store.referrers(hash, from_first, MAX_ANNOUNCED_BLOBS);
-            for key in keys.unwrap_or_default() {
-                if self.is_of_interest(key.blob) {
-                    self.feed.announce(holder_event(key.blob, self.me));
-                }
+        }
+    }
+
+    /// Announces this node as a holder of the blobs that use the block `hash`.
+    fn announce_block(&self, hash: ContentHash, store: &Store) {
+        let from_first = KeyHash(0);
+        let keys = store.referrers(hash, from_first, MAX_ANNOUNCED_BLOBS);
+        for key in keys.unwrap_or_default() {
+            if self.is_of_interest(key.blob) {
+                self.feed.announce(holder_event(key.blob, self.me));
             }
         }
     }

@@ -386,9 +386,11 @@ impl Handle {
         }
     }
 
-    /// Asks in the background for a repair round of a block that an upload or a push may have
-    /// stored without a write following it. The store keeps such a block if any record names it,
-    /// even if this node is no replica. The round then hands it off.
+    /// Asks in the background for a repair round of a block.
+    ///
+    /// Call this if an upload or a push has stored the block, but its write may not follow. If some
+    /// other record names the block, the store keeps it even at a node that is no replica. The
+    /// round hands such a copy off.
     pub fn reconsider_later(&self, hash: ContentHash, tasks: &Tasks) {
         // The store itself deletes a block that no record names.
         if self.store.names(hash) == Ok(None) {

@@ -254,12 +254,12 @@ impl Received {
         self.failed.push((index, state));
     }
 
-    /// Returns the core's `answer`, in which the pieces that could not be stored are marked as
-    /// failed.
+    /// Ends the call. Returns the core's `answer`, with the pieces that could not be stored marked
+    /// as failed.
     ///
-    /// Also ends the protection of the stored pieces: after [`RECORD_WAIT`] for the blocks of plain
-    /// writes, and otherwise now. If the core has refused anything, a repair round checks the
-    /// blocks, because they may be surplus copies.
+    /// Dropping `self` ends the protection of the stored pieces. That happens on return, except
+    /// that the blocks of plain writes get [`RECORD_WAIT`] for their records to arrive. After a
+    /// refusal, the stored blocks may be surplus copies, so a repair round checks them.
     fn conclude(
         self,
         mut answer: Result<Envelope<Answer>, Problem>,
@@ -277,7 +277,7 @@ impl Received {
                 }
                 self.mark_failures(&mut pins.states);
             }
-            // The push of a plain write. `self` protects its pieces until it is dropped.
+            // This is the push of a plain write.
             Ok(_) => drop(threads::spawn(async move {
                 sleep(RECORD_WAIT).await;
                 drop(self);
@@ -287,9 +287,10 @@ impl Received {
         answer
     }
 
-    /// Sets the `states` of the pieces that could not be stored to their failures, unless this node
-    /// has the whole block. A shard that the core reports as held is no such excuse, because it may
-    /// be the very one that conflicts with the pushed shard.
+    /// Overwrites the `states` of the pieces that could not be stored with their failures.
+    ///
+    /// If this node holds the whole block, the failure does not matter, and the state stays. The
+    /// state of a held shard is overwritten, because that shard may conflict with the pushed one.
     fn mark_failures(&self, states: &mut [PinState]) {
         for &(index, failure) in &self.failed {
             if let Some(state) = states.get_mut(index)
@@ -316,8 +317,9 @@ async fn admitted_sender(
     is_trusted: bool,
     context: &PeerContext,
 ) -> Option<NodeId> {
-    // A trusted peer may always push whole blocks, so the core need not be asked. Its key can stand
-    // in for its member id, because only a shard is stored with its sender's id.
+    // A trusted peer may always push whole blocks, so the core need not be asked. `caller` is the
+    // id of the peer's current key, which may differ from its member id. That does no harm here,
+    // because the sender is recorded only for shards.
     if is_trusted && request.pieces().iter().all(|it| it.piece == Piece::Whole) {
         return Some(caller);
     }

@@ -228,8 +228,9 @@ impl RemoteBlock {
             return Some(Vec::new());
         }
         let block = self.block;
-        // If the file is overwritten, the other holders keep their shards while a peer asks for
-        // them. This node's own shard must stay as long, so count this read as such a request.
+        // The file may be overwritten during this read. A holder then keeps its shard for as long
+        // as peers ask for it. Count this read as such a request, so that this node keeps its own
+        // too.
         self.shards.store.on_peer_request(block.hash);
 
         let wanted = range.clone();

@@ -83,7 +83,7 @@ pub(crate) async fn answer(access: &Rc<AccessCheck>) -> Result<HttpResponse, Api
 }
 
 /// Returns the response with `error` in the form of STS.
-pub(crate) fn refuse(error: &ApiError) -> HttpResponse {
+pub(crate) fn error_response(error: &ApiError) -> HttpResponse {
     let status = StatusCode::from_u16(error.status().as_u16());
     let status = status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let party = if status.is_client_error() {
@@ -125,7 +125,7 @@ async fn assume_role(
         ));
     }
     let key = service
-        .assume_own_rights(principal, access.key_id(), parameters.terms()?)
+        .assume_own_rights(principal, access.key_id(), parameters.key_request()?)
         .await
         .map_err(sts_error)?;
     mark_for_audit(request, Some(key.id.clone()));
@@ -145,7 +145,7 @@ async fn assume_role_with_web_identity(
     let plain_from = Transport::of(&request.http).plain_from;
     let (key, subject) = request
         .service
-        .assume_role(token, role, parameters.terms()?, plain_from)
+        .assume_role(token, role, parameters.key_request()?, plain_from)
         .await
         .map_err(sts_error)?;
 
@@ -188,8 +188,9 @@ async fn authenticate(
 ) -> Result<Principal, ApiError> {
     let request = &access.request;
     let digest = Sha256Digest(Sha256::digest(&body).into()).to_string();
-    // Without this header, `s3s` hashes the body itself. With it, the signature covers the header
-    // instead of the body, so the two must match. Otherwise somebody could strip a policy from it.
+    // The signature must cover the body, or an attacker could strip a policy from it. Without
+    // `x-amz-content-sha256`, `s3s` hashes the body itself. With that header, the signature covers
+    // the header instead of the body, so the two must match.
     let is_unsigned_and_empty = |signed: &str| signed == "UNSIGNED-PAYLOAD" && body.is_empty();
     let covers_body = request
         .header("x-amz-content-sha256")
@@ -233,7 +234,7 @@ impl Parameters {
 
     /// Returns the duration and the policy that the client asks for its key. Fails if the request
     /// has an unsupported parameter.
-    fn terms(&self) -> Result<TemporaryRequest<'_>, ApiError> {
+    fn key_request(&self) -> Result<TemporaryRequest<'_>, ApiError> {
         for (name, value) in &self.0 {
             if !PARAMETERS.contains(&name.as_str()) && !value.is_empty() {
                 return Err(invalid(&format!(
@@ -261,7 +262,8 @@ fn role_in(arn: &str) -> Result<&str, ApiError> {
     }
 }
 
-/// Returns the element that gives `key` to the client. A time in whole seconds has no fraction.
+/// Returns the element that gives `key` to the client. The expiry time is written without
+/// milliseconds if they are zero.
 fn credentials_xml(key: &TemporaryKey) -> String {
     format!(
         "<Credentials><AccessKeyId>{}</AccessKeyId><SecretAccessKey>{}</SecretAccessKey>\

@@ -756,7 +756,7 @@ fn allows_in_part(query: &Query<'_>, bucket: &str, requester: &Requester<'_>) ->
         decide(&query, requester).allowed != Truth::No
     };
     let has_key = requester.name.is_some();
-    let may_be_implied = has_key || query.action.is_for_strangers();
+    let may_be_implied = has_key || query.action.can_be_public();
     may_be_implied && decision.denied == Truth::No && uses.iter().any(is_possible)
 }
 

@@ -60,7 +60,7 @@ impl KnownEmptyings {
             // The entry was here before the node learned of the emptying, or its dates show that it
             // may have been in the trash when the emptying was ordered.
             let precedes_emptying =
-                serial < known.serial || known.emptying.may_follow(entry, learned);
+                serial < known.serial || known.emptying.may_postdate(entry, learned);
             precedes_emptying
                 && known.owners.contains(&entry.blob.owner())
                 && known.emptying.path.contains(&entry.name())

@@ -86,11 +86,11 @@ impl Ledger {
     /// nodes may be gone, and would never revoke its own.
     pub(super) fn revoke_root_key(&mut self, alias: KeyId) {
         self.revoked.insert(alias, NEVER);
-        let Some(replaced) = self.root_aliases.get(&alias) else {
+        let Some(revoked_key) = self.root_aliases.get(&alias) else {
             return;
         };
         for (other, root) in &self.root_aliases {
-            if root.fingerprint == replaced.fingerprint {
+            if root.fingerprint == revoked_key.fingerprint {
                 self.revoked.insert(*other, NEVER);
             }
         }

@@ -206,7 +206,7 @@ impl Action {
     /// Returns whether a bucket can allow this action to a client without a key. These are the
     /// actions that find the bucket, and that read, list, upload or delete its objects. None of
     /// them concerns settings, ACLs, tags or locks.
-    pub fn is_for_strangers(self) -> bool {
+    pub fn can_be_public(self) -> bool {
         matches!(
             self,
             Self::GetObject
@@ -305,7 +305,8 @@ impl ActionSet {
             let spared = named.with_included();
             return Ok(Self::filter(|action| !spared.contains(action)));
         }
-        // A node cannot tell a special case from its general action, so it denies all of that.
+        // A node cannot tell a special case from its general action. So a `Deny` of the special
+        // case denies the general action.
         for (name, action) in SPECIAL_CASES {
             if patterns.iter().any(|pattern| matches(pattern, name)) {
                 named.insert(action);
@@ -327,7 +328,7 @@ impl ActionSet {
         let mut named = Self::default();
         for pattern in patterns {
             let matched = Self::filter(|action| matches(pattern, action.name()));
-            if matched.is_empty() && !is_foreign(pattern) {
+            if matched.is_empty() && !names_unsupported_action(pattern) {
                 return Err(format!("the action {pattern:?} is unknown"));
             }
             named.0 |= matched.0;
@@ -347,7 +348,7 @@ impl ActionSet {
 }
 
 /// Returns whether `pattern` names an action of AWS or MinIO that a node lacks.
-fn is_foreign(pattern: &str) -> bool {
+fn names_unsupported_action(pattern: &str) -> bool {
     let pattern = pattern.to_ascii_lowercase();
     let Some((service, name)) = pattern.split_once(':') else {
         return false;

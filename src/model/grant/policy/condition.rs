@@ -79,7 +79,7 @@ enum Key {
 #[derive(Debug, Clone)]
 enum Test {
     Like(Vec<Pattern>),
-    EqualsInAnyCase(Vec<Pattern>),
+    EqualsIgnoringCase(Vec<Pattern>),
     /// The fact compares with a number in one of these ways.
     Number(&'static [Ordering], Vec<i64>),
     Address(Vec<IpNet>),
@@ -186,9 +186,9 @@ impl Condition {
         }
     }
 
-    /// Returns whether the condition tests the client's address, its use of HTTPS or its referrer,
-    /// in which two downloads with the same credential and URL can differ.
-    pub(super) fn tests_circumstances(&self) -> bool {
+    /// Returns whether the condition tests the client's address, its use of HTTPS or its referrer.
+    /// These facts can differ between two downloads with the same credential and URL.
+    pub(super) fn tests_client(&self) -> bool {
         matches!(
             self.key,
             Key::SourceIp | Key::SecureTransport | Key::Referer
@@ -260,9 +260,11 @@ impl Key {
                     Fact::Missing
                 }
             },
-            // The remaining keys test circumstances, which a question about any request lacks.
+            // The remaining keys need the circumstances of an actual request. A general question
+            // about rights has none.
             (_, None) => Fact::Unknown,
-            // After DNS rebinding, the address would be that of a stranger's victim.
+            // A malicious page may have sent the request through somebody else's browser (DNS
+            // rebinding), so the address proves nothing.
             (Self::SourceIp, Some(known)) if known.may_be_rebound => Fact::Unknown,
             (Self::SourceIp, Some(known)) => Fact::One(known.address.to_string().into()),
             (Self::SecureTransport, Some(known)) => Fact::One(known.is_secure.to_string().into()),
@@ -289,12 +291,12 @@ impl Test {
             "StringEquals" | "StringNotEquals" => parse_literals(values).map(Self::Like),
             "StringLike" | "StringNotLike" => parse_patterns(values).map(Self::Like),
             "StringEqualsIgnoreCase" | "StringNotEqualsIgnoreCase" => {
-                parse_literals(values).map(Self::EqualsInAnyCase)
+                parse_literals(values).map(Self::EqualsIgnoringCase)
             }
             "Bool" => {
                 // The values are only checked here. They are then compared as text.
                 parse_booleans(values)?;
-                parse_literals(values).map(Self::EqualsInAnyCase)
+                parse_literals(values).map(Self::EqualsIgnoringCase)
             }
             "NumericEquals" | "NumericNotEquals" => numbers(&[Equal]),
             "NumericLessThan" => numbers(&[Less]),
@@ -314,8 +316,8 @@ impl Test {
             Self::Like(patterns) => {
                 Truth::any(patterns.iter().map(|it| it.matches(value, matching)))
             }
-            Self::EqualsInAnyCase(patterns) => {
-                let equals = |it: &Pattern| it.equals_in_any_case(value, matching);
+            Self::EqualsIgnoringCase(patterns) => {
+                let equals = |it: &Pattern| it.equals_ignoring_case(value, matching);
                 Truth::any(patterns.iter().map(equals))
             }
             Self::Number(orderings, limits) => {

@@ -205,12 +205,18 @@ pub fn decide<'a>(query: &Query<'a>, requester: &Requester<'a>) -> Decision<'a> 
             reason: Reason::TooCostly,
         };
     }
-    // A certain `Deny` is the reason even if nothing allows the request. A possible one turns a
-    // certain grant into a possible one.
-    let not_denied = !denial.applies;
-    if denial.applies == Truth::Yes || not_denied < allowed {
-        allowed = not_denied;
-        reason = denial.reason;
+    match denial.applies {
+        // A certain `Deny` is the reason even if nothing allows the request.
+        Truth::Yes => {
+            allowed = Truth::No;
+            reason = denial.reason;
+        }
+        // A possible `Deny` makes a certain grant uncertain.
+        Truth::Maybe if allowed == Truth::Yes => {
+            allowed = Truth::Maybe;
+            reason = denial.reason;
+        }
+        Truth::Maybe | Truth::No => {}
     }
     Decision {
         allowed,
@@ -248,7 +254,7 @@ impl<'a> Evaluation<'a, '_> {
             };
         }
         let is_stranger = self.requester.name.is_none();
-        if is_stranger && !self.is_for_strangers() {
+        if is_stranger && !self.can_be_public() {
             return Finding::NONE;
         }
 
@@ -266,14 +272,14 @@ impl<'a> Evaluation<'a, '_> {
 
     /// Returns whether the request is one that a client without a key can be allowed. Such a client
     /// may never change a bucket that has a site, nor the files of a release.
-    fn is_for_strangers(&self) -> bool {
+    fn can_be_public(&self) -> bool {
         let Query { action, bucket, .. } = *self.query;
         // Releases count even without a site, because a site that the bucket gets later would serve
         // them.
         let is_release =
             matches!(self.query.target, Target::Object(_, key) if key.starts_with(RELEASE_PREFIX));
         let writes_to_site = !action.is_reading() && (bucket.site.is_some() || is_release);
-        action.is_for_strangers() && !writes_to_site
+        action.can_be_public() && !writes_to_site
     }
 
     /// Returns whether a public prefix or a public ACL allows a read. For a folder or for any

@@ -108,8 +108,8 @@ fn parse_statement(written: &Value, label: &str) -> Result<Statement, String> {
         Some(_) | None => return Err("its Effect must be Allow or Deny".to_owned()),
     };
 
-    // A statement with only `AssumeRole`, or only actions that a node lacks, gets the resource `*`.
-    // MinIO writes such statements without a resource, or with one that is not of S3.
+    // `AssumeRole` needs no resource, and neither do the actions that a node lacks. MinIO writes a
+    // statement of only such actions without a resource of S3, so it gets the resource `*`.
     let is_about_resources = |action| actions.contains(action) && action != Action::AssumeRole;
     let needs_resources = !ActionSet::filter(is_about_resources).is_empty();
     let (arns, excludes_resources) = if needs_resources {
@@ -119,7 +119,8 @@ fn parse_statement(written: &Value, label: &str) -> Result<Statement, String> {
     };
     let resources = arns.iter().map(|arn| parse_resource(arn));
 
-    // Only `*` names the node. A `NotResource` can deny what concerns the node, but never allow it.
+    // Some actions concern the node as a whole, which only the resource `*` names. A `NotResource`
+    // without `*` covers the node in a `Deny`, but never in an `Allow`.
     let names_node = arns.contains(&"*");
     let covers_node = if excludes_resources {
         effect == Effect::Deny && !names_node

@@ -94,8 +94,8 @@ impl Pattern {
         Truth::from(matches(&pieces, text, matching)).min(certainty)
     }
 
-    /// Returns whether a pattern without wildcards equals `text` in any case.
-    pub(super) fn equals_in_any_case(&self, text: &str, matching: &Matching<'_>) -> Truth {
+    /// Returns whether a pattern without wildcards equals `text`, ignoring case.
+    pub(super) fn equals_ignoring_case(&self, text: &str, matching: &Matching<'_>) -> Truth {
         // Lowering the case of `text` takes time too. If the budget runs out, the whole request is
         // refused, whatever this returns.
         if !matching.spend(text.len()) {
@@ -120,8 +120,8 @@ impl Pattern {
             return certainty;
         }
 
-        // Otherwise it can at best match some texts. It does unless a piece contradicts the prefix,
-        // or the pattern ends before the prefix does.
+        // Otherwise the pattern matches at most some of the texts. Compare its pieces with the
+        // prefix, until one contradicts the prefix or reaches beyond it.
         let mut rest = prefix;
         for piece in pieces.iter() {
             let extends_prefix = matches!(piece, Piece::Text(literal) if literal.starts_with(rest));
@@ -133,8 +133,8 @@ impl Pattern {
                 None => return Truth::No,
             }
         }
-        // The pattern has ended. It can match only the prefix itself, if it has consumed all of
-        // that.
+        // The pattern has ended. If no part of the prefix is left, the pattern matches one of the
+        // texts: the prefix itself.
         if rest.is_empty() {
             Truth::Maybe
         } else {

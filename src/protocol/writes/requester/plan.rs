@@ -104,7 +104,10 @@ impl Plan {
     }
 
     /// Returns the nodes whose attempts at a whole copy pass `test`.
-    fn whole_attempts(&self, test: impl Fn(Attempt) -> bool) -> impl Iterator<Item = NodeId> {
+    fn nodes_with_copy_attempt(
+        &self,
+        test: impl Fn(Attempt) -> bool,
+    ) -> impl Iterator<Item = NodeId> {
         self.attempts
             .iter()
             .filter(move |((_, piece), attempt)| *piece == Piece::Whole && test(**attempt))
@@ -201,14 +204,16 @@ impl Plan {
         holders: &BTreeSet<NodeId>,
     ) -> Step {
         let me = cx.me();
-        let is_alone = !needs_peer(cx, self.block.size);
-        let needs_one = is_alone || cx.placement.keeps_one_copy() || is_planted(Bug::OneCopy);
+        let stays_local = !needs_peer(cx, self.block.size);
+        let needs_one = stays_local || cx.placement.keeps_one_copy() || is_planted(Bug::OneCopy);
         let needed = if needs_one { 1 } else { 2 };
         let lacks_own_copy = self.must_keep_here(cx) && !holders.contains(&me);
         if holders.len() >= needed && !lacks_own_copy {
-            // There are enough copies, but two more are worth a wait: this node's own, and one in a
-            // second zone.
-            let awaits_own_copy = self.whole_attempts(Attempt::is_pending).any(|id| id == me);
+            // There are enough copies. The write still waits for this node's own copy, and for a
+            // copy in a second zone, if they are on their way.
+            let awaits_own_copy = self
+                .nodes_with_copy_attempt(Attempt::is_pending)
+                .any(|id| id == me);
             if awaits_own_copy {
                 return Step::Continue;
             }
@@ -223,12 +228,13 @@ impl Plan {
         }
 
         let mut targets = cx.placement.push_targets(cx.members, self.block);
-        if is_alone {
+        if stays_local {
             targets.retain(|target| target.id == me);
         }
         self.add_attempts(cx, health, &targets, holders, needed);
 
-        if self.whole_attempts(Attempt::is_pending).next().is_some() {
+        let pending = self.nodes_with_copy_attempt(Attempt::is_pending).count();
+        if pending > 0 {
             return Step::Continue;
         }
 
@@ -254,19 +260,19 @@ impl Plan {
         health: &PeerHealth,
         holders: &BTreeSet<NodeId>,
     ) -> bool {
-        // Whether `node` is outside the zone of some holder. A node without a known zone shares
-        // none, so it always is.
+        // A node without a known zone shares no zone with any node.
         let is_elsewhere = |node: NodeId| {
             holders
                 .iter()
                 .any(|holder| !cx.placement.share_zone(*holder, node))
         };
-        let has_second_zone = holders.iter().copied().any(is_elsewhere);
-        if has_second_zone {
+        let holders_span_zones = holders.iter().copied().any(is_elsewhere);
+        if holders_span_zones {
             return false;
         }
 
-        let has_asked_elsewhere = self.whole_attempts(|_| true).any(is_elsewhere);
+        // All holders are in one zone, so `is_elsewhere` now means outside that zone.
+        let has_asked_elsewhere = self.nodes_with_copy_attempt(|_| true).any(is_elsewhere);
         if !has_asked_elsewhere {
             let mut targets = cx.placement.push_targets(cx.members, self.block);
             targets.retain(|it| it.is_replica && is_elsewhere(it.id) && is_reachable(cx, it.id));
@@ -276,7 +282,7 @@ impl Plan {
         }
         // A large piece may be late only because the link between the zones is narrow.
         let is_large = self.is_large();
-        self.whole_attempts(|it| it.is_pending() || (is_large && it.is_running()))
+        self.nodes_with_copy_attempt(|it| it.is_pending() || (is_large && it.is_running()))
             .any(|node| is_elsewhere(node) && is_reachable(cx, node))
     }
 
@@ -307,37 +313,39 @@ impl Plan {
         holders: &BTreeSet<NodeId>,
         needed: usize,
     ) {
-        // Further whole copies would be wasted on a block that will get shards.
+        // Healthy replicas get more copies than the write needs, unless the block will get shards.
         let wanted = match self.code {
             Some(_) => needed,
             None => needed.max(cx.placement.pushed_copies()),
         };
         let mut chosen = holders.clone();
-        chosen.extend(self.whole_attempts(Attempt::is_pending));
-        // If it is this node's link that makes large pushes late, further ones would only slow them
-        // down. So at most two pushes beyond the wanted number are made, including the late ones.
-        let late = self
-            .whole_attempts(|attempt| attempt == Attempt::Late)
-            .count();
-        let max_chosen = if self.is_large() {
-            (wanted + 2).saturating_sub(late)
-        } else {
-            usize::MAX
-        };
+        chosen.extend(self.nodes_with_copy_attempt(Attempt::is_pending));
+        let max_chosen = self.max_copies(wanted);
 
         while let Some(target) = self.best_untried(cx, health, targets, &chosen) {
             let is_required = target.id == cx.me() && self.must_keep_here(cx);
             let is_healthy_replica =
                 target.is_replica && health.is_healthy(cx, target.id, self.block);
-            // Only a healthy replica gets a copy beyond those that the write needs. A copy that
-            // this node must keep is exempt from all limits.
             let limit = if is_healthy_replica { wanted } else { needed };
-            if !is_required && chosen.len() >= limit.min(max_chosen) {
+            let has_enough = chosen.len() >= limit.min(max_chosen);
+            if has_enough && !is_required {
                 return;
             }
             self.add_attempt(target.id);
             chosen.insert(target.id);
         }
+    }
+
+    /// Returns how many whole copies may be pinned or pending, if `wanted` is the goal.
+    ///
+    /// Large pushes may be late because this node's link is full, and more of them would only slow
+    /// it further. So the late ones count too, and the total may exceed the goal by only two.
+    fn max_copies(&self, wanted: usize) -> usize {
+        if !self.is_large() {
+            return usize::MAX;
+        }
+        let late = self.nodes_with_copy_attempt(|attempt| attempt == Attempt::Late);
+        (wanted + 2).saturating_sub(late.count())
     }
 
     /// Returns the best of the `targets` that has room, was not asked yet, and is not among the

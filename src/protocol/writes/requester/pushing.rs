@@ -66,9 +66,9 @@ impl Requester {
 
             // The slot waits for at most a third of a round trip.
             let until = open_since + round_trip / 3;
-            let is_expected_in_time = asked_at + round_trip < until;
+            let expected_at = asked_at + round_trip;
             let is_overdue = now >= asked_at + round_trip * 4 / 3;
-            if now < until && is_expected_in_time && !is_overdue {
+            if now < until && expected_at < until && !is_overdue {
                 return Some(until);
             }
         }
@@ -91,8 +91,8 @@ impl Requester {
                 }
                 Step::Submit => self.submit(cx, queue, call, Route::without_second_node(cx)),
                 Step::Fail(error) => self.fail(cx, queue, call, error),
-                // The write gets the present period before it asks another node. That also renews
-                // its pins during a long push.
+                // The log has moved on to a later period. Beginning again gives the write that
+                // period, and renews its pins.
                 Step::Continue
                     if client.request.period < cx.log.tail().period()
                         && plan.needs_current_period() =>
@@ -200,19 +200,10 @@ impl Requester {
         states: &[PinState],
     ) {
         let now = cx.now.instant;
-        let is_large_push =
+        let is_large_push_to_peer =
             node != cx.me() && call.pins.iter().any(|(_, pin)| has_large_piece(*pin));
         let is_answered = !states.is_empty();
-        // A quick refusal costs a write little, so it is no reason to avoid the node.
-        let has_timed_out = !is_answered && now.since(call.asked_at) >= LATE;
-        if is_large_push && has_timed_out {
-            self.health.on_slow(node, now);
-        }
-        // The duration of a large push says nothing about a node's distance.
-        if !is_large_push && (is_answered || has_timed_out) {
-            let round_trips = &mut self.health.round_trips;
-            round_trips.record(node, call.asked_at, is_answered, now);
-        }
+        self.update_health(node, call.asked_at, is_large_push_to_peer, is_answered, now);
         self.batches.on_ended(node);
 
         for (index, &(client_call, pin)) in call.pins.iter().enumerate() {
@@ -233,7 +224,7 @@ impl Requester {
             if has_large_piece(pin) && matches!(state, Some(PinState::Held(_))) {
                 // A large push may have used up the write's time, so its timeout begins again.
                 client.until = client.until.max(now + TIMEOUT);
-                if is_large_push {
+                if is_large_push_to_peer {
                     let elapsed = now.since(call.asked_at);
                     if pin.piece.piece != Piece::Whole {
                         self.health
@@ -246,9 +237,29 @@ impl Requester {
         }
     }
 
+    /// Learns the speed and the distance of `node` from a call that has just ended.
+    fn update_health(
+        &mut self,
+        node: NodeId,
+        asked_at: Instant,
+        is_large_push_to_peer: bool,
+        is_answered: bool,
+        now: Instant,
+    ) {
+        // A quick refusal costs a write little, so it is no reason to avoid the node.
+        let has_timed_out = !is_answered && now.since(asked_at) >= LATE;
+        if is_large_push_to_peer && has_timed_out {
+            self.health.on_slow(node, now);
+        }
+        // The duration of a large push says nothing about a node's distance.
+        if !is_large_push_to_peer && (is_answered || has_timed_out) {
+            let round_trips = &mut self.health.round_trips;
+            round_trips.record(node, asked_at, is_answered, now);
+        }
+    }
+
     /// Marks the attempts of a write as late if they are overdue, or their nodes are unreachable.
-    /// Unless the write's time is up, also lets it ask a node for a whole copy again, once
-    /// [`PAUSE`] has passed since that node has failed.
+    /// While the write has time left, also forgets old failures, so that they are retried.
     pub(super) fn review_attempts(&mut self, cx: &Context<'_, impl Store>, call: ClientCall) {
         let now = cx.now.instant;
         let large_writes = self.large.len() as u64;
@@ -287,18 +298,23 @@ impl Requester {
         }
 
         if now < client.until {
-            // Without its failed attempt, a node counts as not asked yet.
-            plan.attempts
-                .retain(|(_, piece), attempt| match (*piece, *attempt) {
-                    (Piece::Whole, Attempt::Failed(at)) => now.since(at) < PAUSE,
-                    _ => true,
-                });
+            plan.forget_old_failures(now);
         }
         self.to_advance.insert(call);
     }
 }
 
 impl Plan {
+    /// Forgets the attempts at a whole copy that failed at least [`PAUSE`] ago, so that their nodes
+    /// can be asked again.
+    fn forget_old_failures(&mut self, now: Instant) {
+        self.attempts
+            .retain(|(_, piece), attempt| match (*piece, *attempt) {
+                (Piece::Whole, Attempt::Failed(at)) => now.since(at) < PAUSE,
+                _ => true,
+            });
+    }
+
     /// Returns whether the write must not go on with an earlier period than the current one: its
     /// block is large, so that its pins may expire during the push, or it is about to ask a node.
     fn needs_current_period(&self) -> bool {
