@@ -11,7 +11,7 @@ use actix_web::web::Payload;
 use actix_web::{HttpRequest, HttpResponse};
 use futures_util::{StreamExt as _, stream};
 use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
-use gossip_cdn_server::body::{Body, RefusedBody, most_bytes};
+use gossip_cdn_server::body::{Body, RefusedBody, bytes_to_reserve};
 use gossip_cdn_server::problem::Problem;
 
 use crate::origins::Lane;
@@ -100,7 +100,7 @@ impl Request {
     async fn buffer(&self, client: &HttpRequest, body: &mut Body) -> Result<Upload, Problem> {
         let pools = &self.worker.service.pools;
         let memory = pools
-            .admit_body(self.pool_client(), most_bytes(client, usize::MAX))
+            .admit_body(self.pool_client(), bytes_to_reserve(client, usize::MAX))
             .map_err(|_| {
                 let why = "Too many request bodies are arriving at once. Try again later.";
                 Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", why).header("Retry-After", 1)

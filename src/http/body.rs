@@ -14,7 +14,7 @@ use actix_web::web::{Bytes, Json, Payload};
 use actix_web::{FromRequest, HttpRequest, dev};
 use futures_util::StreamExt as _;
 use futures_util::future::LocalBoxFuture;
-use gossip_cdn_server::body::{Body, most_bytes};
+use gossip_cdn_server::body::{Body, bytes_to_reserve};
 use gossip_cdn_server::problem::Problem;
 use gossip_cdn_server::request::client_of;
 use gossip_cdn_server::timeout::ClientTimeout;
@@ -42,7 +42,7 @@ pub(crate) async fn buffer(
     let service = service_of(request)?;
     let memory = service
         .pools
-        .admit_body(client_of(request), most_bytes(request, max_bytes))?;
+        .admit_body(client_of(request), bytes_to_reserve(request, max_bytes))?;
     match body.buffer(memory).await {
         Ok(bytes) => Ok(Some(bytes)),
         Err(PayloadError::Overflow) => Ok(None),

@@ -172,7 +172,11 @@ impl AccessCheck {
             && !value.is_empty()
         {
             let header = value.to_str().unwrap_or_default();
-            call.dry_run = Some(Box::pin(call.admit_dry_run(header, bucket)).await?.into());
+            call.dry_run = Some(
+                Box::pin(call.bucket_for_dry_run(header, bucket))
+                    .await?
+                    .into(),
+            );
         }
         if let Some(bucket) = bucket
             && let Some(header) = request.header(IMPORT_HEADER)

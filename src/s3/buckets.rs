@@ -90,7 +90,7 @@ impl Call {
     }
 
     /// Marks the request for the audit log. `change` has the values that it asks for.
-    pub(super) fn audit(&self, change: String) {
+    pub(super) fn mark_for_audit(&self, change: String) {
         note(&self.request.http, |details| {
             details.action = Some(request::Action::Routine);
             details.change = Some(change);
@@ -99,8 +99,8 @@ impl Call {
 
     /// Marks the request for the audit log, as a change of the object `key`. `change` has the
     /// values that the request asks for.
-    pub(super) fn audit_object(&self, bucket: &str, key: &str, change: String) {
-        self.audit(change);
+    pub(super) fn mark_as_object_change(&self, bucket: &str, key: &str, change: String) {
+        self.mark_for_audit(change);
         note(&self.request.http, |details| {
             details.object = Some(format!("{bucket}/{key}"));
         });
@@ -108,7 +108,7 @@ impl Call {
 
     /// Marks the request for the audit log, as a change of the settings of `bucket`. Call it before
     /// the change.
-    fn audit_settings(&self, bucket: &str) {
+    fn mark_as_settings_change(&self, bucket: &str) {
         note(&self.request.http, |details| {
             details.action = Some(request::Action::Admin);
             details.object = Some(bucket.to_owned());
@@ -136,12 +136,12 @@ impl Call {
             Ok(())
         };
         if let Some(assumed) = &self.dry_run {
-            self.audit(format!("dry run: {summary}"));
+            self.mark_for_audit(format!("dry run: {summary}"));
             return self.check_configure(assumed, infallible_change);
         }
-        self.audit(summary);
-        self.audit_settings(bucket);
-        let consent = Consent::unasked(&self.principal);
+        self.mark_for_audit(summary);
+        self.mark_as_settings_change(bucket);
+        let consent = Consent::accepting_all(&self.principal);
         let buckets = &self.service.buckets;
         let result = buckets.configure(&consent, bucket, infallible_change).await;
         self.note_consequences(&consent);
@@ -224,7 +224,7 @@ pub(super) async fn create_bucket(
     ] {
         if is_needed {
             call.check_right(action, Resource::Bucket(name))?;
-            call.audit(format!("public={is_public} lock={has_locks}"));
+            call.mark_for_audit(format!("public={is_public} lock={has_locks}"));
         }
     }
 
@@ -236,9 +236,9 @@ pub(super) async fn create_bucket(
     };
     // A request for a bucket that exists changes no settings.
     if call.service.buckets.bucket(name)?.is_none() {
-        call.audit_settings(name);
+        call.mark_as_settings_change(name);
     }
-    let consent = Consent::unasked(&call.principal);
+    let consent = Consent::accepting_all(&call.principal);
     let is_new = call
         .service
         .buckets
@@ -294,8 +294,8 @@ pub(super) async fn delete_bucket(
     call: &Call,
     input: dto::DeleteBucketInput,
 ) -> OperationResult<dto::DeleteBucketOutput> {
-    call.audit_settings(&input.bucket);
-    let consent = Consent::unasked(&call.principal);
+    call.mark_as_settings_change(&input.bucket);
+    let consent = Consent::accepting_all(&call.principal);
     let is_dry_run = false;
     let name = &input.bucket;
     let result = Box::pin(call.service.remove_bucket(&consent, name, is_dry_run)).await;

@@ -17,7 +17,7 @@ use gossip_cdn_service::multipart::{NamedUpload, StoredPart};
 use gossip_cdn_service::read::Found;
 use s3s::{S3Response, dto};
 
-use super::buckets::encryption::{check_upload, confirmation};
+use super::buckets::encryption::{check_upload, headers_confirming_encryption};
 use super::checksums::{
     BodyVerifier, CHECKSUM_TYPE, multipart_checksum_type, requested_algorithm, with_checksum,
 };
@@ -76,8 +76,8 @@ pub(super) async fn create_multipart_upload(
         checksum_type: input.checksum_type,
         ..Default::default()
     };
-    let encryption_headers = confirmation(is_encrypted);
-    Ok(S3Response::with_headers(output, encryption_headers))
+    let headers = headers_confirming_encryption(is_encrypted);
+    Ok(S3Response::with_headers(output, headers))
 }
 
 /// Returns the algorithm and the type of the checksum that a CreateMultipartUpload asks for, if
@@ -166,7 +166,7 @@ pub(super) async fn upload_part(
     let number = check_part_number(input.part_number)?;
     let chunks = verifier.request_body(input.body);
     let plan = call.service.encryption.plan_part(&upload, None)?;
-    let headers = confirmation(plan.is_encrypted());
+    let headers = headers_confirming_encryption(plan.is_encrypted());
     let digests = store_part(call, &upload, number, plan, verifier, chunks).await?;
 
     let output = with_checksum!(
@@ -200,7 +200,7 @@ pub(super) async fn upload_part_copy(
     let is_encrypted = encryption
         .plan_part(&upload, Some(&source.payload))?
         .is_encrypted();
-    let headers = confirmation(is_encrypted);
+    let headers = headers_confirming_encryption(is_encrypted);
     let digests = match copy_part_by_reference(call, &upload, number, &source, range).await? {
         Some(digests) => digests,
         None => {

@@ -186,7 +186,7 @@ impl Call {
         payload: &Payload,
         date: WallTime,
     ) -> HeaderMap {
-        let mut headers = encryption::confirmation(payload.is_encrypted());
+        let mut headers = encryption::headers_confirming_encryption(payload.is_encrypted());
         let standing = Standing::Current(date);
         if !object.is_archived
             && let Some((expiry, rule)) =
@@ -481,7 +481,7 @@ pub(super) async fn put_object_legal_hold(
     let is_on = parse_legal_hold(status.as_ref().map_or("", |status| status.as_str()))?;
     let version = parse_version_id(&input.key, input.version_id.as_deref())?;
 
-    call.audit_object(
+    call.mark_as_object_change(
         &bucket.name,
         &input.key,
         format!("legal-hold={}", hold_status(is_on)),

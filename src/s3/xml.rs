@@ -7,7 +7,7 @@
 use actix_web::error::PayloadError;
 use bytes::Bytes;
 use gossip_cdn_protocol::Sha256Digest;
-use gossip_cdn_server::body::most_bytes;
+use gossip_cdn_server::body::bytes_to_reserve;
 use s3s::crypto::{Checksum as _, Md5, Sha256};
 
 use super::checksums::{
@@ -61,8 +61,9 @@ pub(super) async fn receive(request: &Request, operation: &str) -> Result<Option
 
 /// Reserves memory for the body and reads all of it. Fails if it is longer than [`MAX_XML`].
 async fn read(request: &Request) -> Result<Bytes, ApiError> {
-    // The limit is one more than allowed, so that a declared length above `MAX_XML` shows.
-    let length = most_bytes(&request.http, MAX_XML + 1);
+    // `bytes_to_reserve` caps the length at its limit. With a limit of `MAX_XML`, a declared length
+    // that is too large would look like the largest allowed one.
+    let length = bytes_to_reserve(&request.http, MAX_XML + 1);
     let is_declared = request.header("content-length").is_some();
     if is_declared && length > MAX_XML {
         return Err(too_large());

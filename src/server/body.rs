@@ -45,7 +45,7 @@ impl AsRef<[u8]> for Buffered {
 
 /// Returns the memory to reserve for the body of `request`: its announced length, or `limit` if
 /// that is less or the length is unknown. Returns 0 if the request has no body.
-pub fn most_bytes(request: &HttpRequest, limit: usize) -> usize {
+pub fn bytes_to_reserve(request: &HttpRequest, limit: usize) -> usize {
     let headers = request.headers();
     if headers.contains_key(header::TRANSFER_ENCODING) {
         return limit;

@@ -189,7 +189,8 @@ impl Ticket {
         };
         let queue = &admitted.queue;
         let claim = Claim::block(admitted.uploader.client, bytes);
-        // The ticket has no claim left if an earlier block has taken it along.
+        // The ticket is empty if `take_place` has removed its places, as for an earlier block that
+        // is still being written.
         let place = self.take_place().unwrap_or_else(|| queue.new_place());
         let began = Instant::now();
         let has_places = queue.0.lock().reuse_for_block(place.id, claim, began);

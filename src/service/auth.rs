@@ -173,8 +173,8 @@ impl Service {
         Ok(exposure)
     }
 
-    /// Fails if a policy may deny `action` to the principal, or if no key from STS may do it. The
-    /// action needs no `Allow`.
+    /// Fails if a `Deny` may apply to `action`, or if the principal has a temporary key and
+    /// `action` is forbidden to such keys. The principal needs no `Allow`.
     pub fn authorize_unless_denied(
         &self,
         principal: &Principal,
@@ -188,7 +188,7 @@ impl Service {
     /// Fails if this node may have missed a revocation, because its store has failed. Every
     /// credential that can be revoked is checked with this: issued keys, links and sessions. An
     /// open node has none of those.
-    fn require_revocations(&self) -> Result<(), Error> {
+    fn require_up_to_date_revocations(&self) -> Result<(), Error> {
         if self.settings.is_locked && self.driver.misses_revocations() {
             return Err(Unavailable::DiskFull.into());
         }
@@ -197,8 +197,8 @@ impl Service {
 
     /// Fails if this node's disk was too full to store a change that may have made the resource
     /// private.
-    pub fn require_current_access(&self, resource: Resource<'_>) -> Result<(), Error> {
-        self.blobs.authorizer.require_current(resource)
+    pub fn require_up_to_date_access(&self, resource: Resource<'_>) -> Result<(), Error> {
+        self.blobs.authorizer.require_up_to_date_access(resource)
     }
 
     /// Like [`Self::authorize`], but also passes the read barrier that the request needs, so that
@@ -246,7 +246,7 @@ impl Service {
     ) -> Result<(), Error> {
         let authorizer = &self.blobs.authorizer;
         let (Some(object), Some(owner)) = (found.payload.object(), found.blob.owner()) else {
-            return authorizer.check_loose_version(principal, found);
+            return authorizer.check_version_outside_buckets(principal, found);
         };
         if owner == self.buckets.owner && principal.is_above_policies() {
             return Ok(());
@@ -256,7 +256,7 @@ impl Service {
         let acls = || {
             // The version's own ACL decides. Fail if this node may have missed a change of that ACL
             // because its disk was full.
-            authorizer.require_current(Resource::Blob(found.blob))?;
+            authorizer.require_up_to_date_access(Resource::Blob(found.blob))?;
             Ok(vec![object.acl])
         };
         authorizer.check_with_acls(principal, action, resource, acls)?;

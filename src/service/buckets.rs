@@ -423,7 +423,7 @@ impl Buckets {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if self.bucket(name)?.is_none() {
-                Box::pin(self.make(&Consent::unasked(author), name, |_| ())).await?;
+                Box::pin(self.make(&Consent::accepting_all(author), name, |_| ())).await?;
             }
             Ok(())
         })

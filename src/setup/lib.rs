@@ -302,7 +302,7 @@ impl<'a> Plan<'a> {
         let service = self.service;
         service.accept(consent, self.consequences())?;
         // The plan is confirmed as a whole, so its single steps ask for no confirmation.
-        let consent = &Consent::unasked(&consent.author);
+        let consent = &Consent::accepting_all(&consent.author);
         service
             .change_owner_settings(consent, |settings| self.change_settings(settings))
             .await?;

@@ -275,7 +275,7 @@ impl<F: Files> Visit<'_, F> {
         // example if it comes from a backup.
         settings.joining.check(Duty::Clients).map_err(problem)?;
         self.service
-            .require_current_access(Resource::Bucket(&record.name))
+            .require_up_to_date_access(Resource::Bucket(&record.name))
             .map_err(problem)?;
 
         if record.lacks_key {

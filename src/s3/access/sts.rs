@@ -15,7 +15,7 @@ use bytes::Bytes;
 use gossip_cdn_protocol::Sha256Digest;
 use gossip_cdn_protocol::model::grant::policy::ACCOUNT;
 use gossip_cdn_schema::time::rfc3339;
-use gossip_cdn_server::body::most_bytes;
+use gossip_cdn_server::body::bytes_to_reserve;
 use gossip_cdn_server::page::Text;
 use gossip_cdn_server::request::{Action, note};
 use gossip_cdn_server::transport::Transport;
@@ -208,7 +208,7 @@ async fn authenticate(
 }
 
 async fn read_body(request: &Request) -> Result<Bytes, ApiError> {
-    let memory = request.reserve(most_bytes(&request.http, MAX_FORM))?;
+    let memory = request.reserve(bytes_to_reserve(&request.http, MAX_FORM))?;
     let body = request.body.clone().buffer(memory).await;
     body.map_err(|_| invalid(&format!("The form must have at most {MAX_FORM} bytes.")))
 }

@@ -273,7 +273,7 @@ pub(crate) async fn put_object_acl(
         return Ok(empty());
     }
 
-    call.audit_object(
+    call.mark_as_object_change(
         &bucket.name,
         key,
         format!("public={}", acl == Acl::PublicRead),

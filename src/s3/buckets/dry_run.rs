@@ -25,7 +25,11 @@ impl Call {
     ///
     /// `header` is the value of [`DRY_RUN_HEADER`]. It has the settings that earlier requests of
     /// the dry run would have made, as JSON, or `null`. These replace the bucket's own.
-    pub(crate) async fn admit_dry_run(&self, header: &str, name: &str) -> Result<Bucket, ApiError> {
+    pub(crate) async fn bucket_for_dry_run(
+        &self,
+        header: &str,
+        name: &str,
+    ) -> Result<Bucket, ApiError> {
         let service = &self.service;
         service.authorize_private(&self.principal, Action::Admin, Resource::Bucket(name))?;
         let assumed: Option<AssumedSettings> = serde_json::from_str(header).map_err(|error| {
@@ -48,7 +52,7 @@ impl Call {
         bucket: &Bucket,
         change: impl Fn(&mut BucketConfig) -> Result<(), Error>,
     ) -> OperationResult<T> {
-        let consent = Consent::unasked(&self.principal);
+        let consent = Consent::accepting_all(&self.principal);
         self.service
             .buckets
             .check_configure_of(&consent, bucket, &change)?;

@@ -61,7 +61,7 @@ pub(crate) fn check_upload(request: &Request, upload: &Upload) -> Result<(), Api
 }
 
 /// Returns the headers that confirm the encryption of an object or a part, if it `is_encrypted`.
-pub(crate) fn confirmation(is_encrypted: bool) -> HeaderMap {
+pub(crate) fn headers_confirming_encryption(is_encrypted: bool) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if is_encrypted {
         set_header(&mut headers, HEADER, AES256);

@@ -106,7 +106,8 @@ impl Checksummer {
 
 impl BodyHashers {
     /// Creates the hashers for the MD5, for the checksum `algorithm` if there is one, and for a
-    /// SHA-256 if the caller `needs_sha256`. A SHA-256 checksum serves for both of the latter.
+    /// SHA-256 if the caller `needs_sha256`. If `algorithm` is SHA-256 too, it is computed only
+    /// once.
     pub(super) fn new(algorithm: Option<Algorithm>, needs_sha256: bool) -> Self {
         let is_checksum_sha256 = algorithm == Some(Algorithm::Sha256);
         Self {

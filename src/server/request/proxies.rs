@@ -180,7 +180,8 @@ impl UntrustedProxies {
         };
         // Anybody on the internet can send such a header, so it means nothing from a public
         // address.
-        if trusted.trusts(peer) || !(peer.is_loopback() || is_private(peer)) {
+        let is_public = !peer.is_loopback() && !is_private(peer);
+        if is_public || trusted.trusts(peer) {
             return;
         }
 

@@ -221,7 +221,8 @@ impl Pipeline {
     /// never send its body, if a requested upgrade was refused, or if the body is not worth
     /// reading.
     fn on_response(&self, response: &mut ResponseHead, connection: &Connection) {
-        // A client that has asked for `100 Continue` in vain may or may not send its body.
+        // A client that has asked for `100 Continue` and not received it may still send its body,
+        // so it is unknown where the next request would begin.
         let was_continue_withheld = self.interim.cancel();
         if was_continue_withheld {
             response.set_connection_type(ConnectionType::Close);

@@ -130,8 +130,8 @@ impl ReadAhead {
     /// are open in this server that there is no limit.
     ///
     /// Under a limit, the connection reads one window of bytes at a time, and this is pending when
-    /// the window is used up. The handler opens the next window when it has taken the bytes. A body
-    /// that is shed gets windows only until its allowance is spent.
+    /// the window is used up. The handler opens the next window when it has taken the bytes. After
+    /// a 503, the body is [`BodyState::Shed`], and only a fixed allowance of further bytes is read.
     fn poll_limit(&self, context: &Context<'_>) -> Poll<Option<usize>> {
         let are_few_open = self.open_bodies.load(Ordering::Relaxed) <= FEW_BODIES;
         let window = match self.body.get() {

@@ -188,7 +188,8 @@ impl Lane {
         } else {
             Priority::Oldest(*self.turns.first()?)
         };
-        // The lower priority goes first: the older claim, or under overload always the block.
+        // The smaller value goes first. Normally that is the older claim. Under overload it is
+        // always the block, because `Oldest` sorts before `Newest`.
         match block {
             Some(block) => Some(block.min(turn)),
             None => Some(turn),
@@ -259,7 +260,8 @@ impl Scheduler {
             return Ok(());
         };
         let waited = now - since;
-        // So early, a client that seems to have left may only have closed its own direction.
+        // After such a short wait, a client that seems to have left may only have closed its
+        // sending direction, and still expect a response.
         if waited < LONG_ENOUGH_TO_LEAVE {
             return Ok(());
         }

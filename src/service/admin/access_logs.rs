@@ -32,8 +32,8 @@ use crate::{Error, Service};
 const MAX_LOGS: usize = 256;
 /// The longest time for which a log is kept.
 const MAX_DAYS: u32 = 3650;
-/// By default, a log may take the network's space divided by this. It also leaves that part of a
-/// node's space free.
+/// By default, a log may take a tenth of the network's space. It also leaves a tenth of a node's
+/// space free.
 const SPACE_DIVISOR: u64 = 10;
 /// The least share of a day that can be set: a few lines.
 const MIN_DAILY_BYTES: u64 = 4 << 10;
@@ -136,6 +136,7 @@ impl Service {
         key: &str,
     ) -> Result<u64, Error> {
         let space = self.store.space();
+        // Logs leave the last tenth of the node's space to uploads.
         let kept_free = space.given / SPACE_DIVISOR;
         let spare_room = space.room.saturating_sub(kept_free);
         let limit = match log.max_bytes {

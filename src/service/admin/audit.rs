@@ -127,7 +127,7 @@ impl Trail {
     }
 
     /// Fails if the changes of `author` have filled its share of the trail.
-    pub(crate) fn check_share(&self, author: &Principal) -> Result<(), Error> {
+    pub(crate) fn check_room_for(&self, author: &Principal) -> Result<(), Error> {
         if !self.is_full_for(&self.name_of(author)) {
             return Ok(());
         }

@@ -218,7 +218,8 @@ fn inherited_lines(stored: &str, admin: Option<KeyId>) -> String {
 
 /// Returns the line of the root key in the file of aliases, `stored`, unless its alias is revoked.
 fn line_of_root_key<'a>(stored: &'a str, driver: &Handle) -> Option<&'a str> {
-    // The root key comes last, but without one the last line is another key's. The ledger knows.
+    // If the file has a root key, that is its last line. Otherwise the last line belongs to another
+    // key, so ask the ledger whether the alias is that of a root key.
     let line = stored.lines().last()?;
     let alias = alias_in(line)?;
     let is_of_root_key = driver.access().ok()?.ledger().root_alias(alias).is_some();

@@ -27,7 +27,7 @@ use crate::buckets::{Bucket, BucketConfig};
 use crate::read::Found;
 
 /// The actions that would let a key from STS leave a right behind that outlasts it.
-const LASTING: [Action; 5] = [
+const OUTLASTING_ACTIONS: [Action; 5] = [
     Action::Share,
     Action::ManageAccess,
     Action::PutBucketPolicy,
@@ -101,7 +101,7 @@ impl Authorizer {
         match resource {
             Resource::Blob(blob) => self.check_by_guid(principal, action, blob),
             Resource::Membership | Resource::Invitation | Resource::OwnerKey => {
-                Ok(check_ownership(principal, resource)?)
+                Ok(check_admin_key_only(principal, resource)?)
             }
             Resource::Node
             | Resource::Bucket(_)
@@ -144,8 +144,8 @@ impl Authorizer {
         }
     }
 
-    /// Fails if a `Deny` may apply to `action`, or if a key from STS must not do it. The principal
-    /// needs no `Allow`.
+    /// Fails if a `Deny` may apply to `action`, or if the principal has a temporary key and
+    /// `action` is forbidden to such keys. The principal needs no `Allow`.
     pub(crate) fn check_not_denied(
         &self,
         principal: &Principal,
@@ -155,7 +155,7 @@ impl Authorizer {
         if principal.is_above_policies() {
             return Ok(());
         }
-        check_not_lasting(principal, action)?;
+        check_temporary_key(principal, action)?;
         let question = self.question(action, resource)?;
         let identities = self.identities()?;
         let requester = self.requester(principal, &identities)?;
@@ -198,12 +198,12 @@ impl Authorizer {
             });
         }
 
-        check_not_lasting(principal, action)?;
+        check_temporary_key(principal, action)?;
         let identities = self.identities()?;
         let requester = self.requester(principal, &identities)?;
         let circumstances = principal.circumstances.as_deref();
         if principal.has_key() && question.allows(&requester, &[OWN_RIGHTS_ONLY], circumstances) {
-            self.require_current_settings(resource)?;
+            self.require_up_to_date_bucket(resource)?;
             return Ok(Exposure::Private);
         }
         if self.is_opened_by_link(principal, &question, &identities)? {
@@ -214,7 +214,7 @@ impl Authorizer {
         if !question.allows(&requester, &acls, circumstances) {
             return Err(question.refusal(principal, &requester).into());
         }
-        self.require_current(resource)?;
+        self.require_up_to_date_access(resource)?;
         Ok(question.exposure(&acls, circumstances))
     }
 
@@ -242,7 +242,7 @@ impl Authorizer {
             return Ok(decide(&query, &Requester::default()).denied == Truth::No);
         };
 
-        self.require_current_settings(question.resource)?;
+        self.require_up_to_date_bucket(question.resource)?;
         let requester = self.requester_behind_link(&creator, identities)?;
         let sharing = Query {
             action: Action::Share,
@@ -269,7 +269,7 @@ impl Authorizer {
         let Some(creator) = creator_of_link(principal) else {
             return Err(principal.refusal(action).into());
         };
-        self.require_current_settings(resource)?;
+        self.require_up_to_date_bucket(resource)?;
         let identities = self.identities()?;
         let requester = self.requester_behind_link(&creator, &identities)?;
         let circumstances = principal.circumstances.as_deref();
@@ -278,8 +278,8 @@ impl Authorizer {
             action: Action::Share,
             ..question.query(OWN_RIGHTS_ONLY, circumstances)
         };
-        let may_share = decide(&sharing, &requester).denied == Truth::No;
-        if may_share && question.allows(&requester, &[OWN_RIGHTS_ONLY], circumstances) {
+        let is_sharing_denied = decide(&sharing, &requester).denied != Truth::No;
+        if !is_sharing_denied && question.allows(&requester, &[OWN_RIGHTS_ONLY], circumstances) {
             Ok(())
         } else {
             Err(principal.refusal(action).into())
@@ -299,7 +299,7 @@ impl Authorizer {
             return Err(Error::UnknownPath);
         }
         let Some(owner) = blob.owner().filter(|_| blob.is_of_key()) else {
-            return self.check_loose_blob(principal, action, blob);
+            return self.check_blob_outside_buckets(principal, action, blob);
         };
 
         // Only a closed network, whose nodes require keys, has several owners.
@@ -318,7 +318,7 @@ impl Authorizer {
             }
             // The bucket of a deleted or unknown object is unknown, so the principal needs the
             // right on the whole node. The answer is never treated as public.
-            let exposure = self.check_outside_buckets(principal, action, blob)?;
+            let exposure = self.check_link_or_node_right(principal, action, blob)?;
             return Ok(exposure.max(Exposure::Unguarded));
         };
 
@@ -362,17 +362,17 @@ impl Authorizer {
     }
 
     /// Checks a request for a blob outside buckets. Anybody may read such a blob if it is public.
-    fn check_loose_blob(
+    fn check_blob_outside_buckets(
         &self,
         principal: &Principal,
         action: Action,
         blob: BlobId,
     ) -> Result<Exposure, Error> {
-        let verdict = self.check_outside_buckets(principal, action, blob);
+        let verdict = self.check_link_or_node_right(principal, action, blob);
         if verdict.is_err() && action == Action::GetObject {
             let record = self.0.store.blob(blob)?;
             if record.as_ref().is_some_and(is_public_blob) {
-                self.require_current(Resource::Blob(blob))?;
+                self.require_up_to_date_access(Resource::Blob(blob))?;
                 return Ok(Exposure::Public);
             }
         }
@@ -380,7 +380,7 @@ impl Authorizer {
     }
 
     /// Checks the download of a version that a read has found outside buckets.
-    pub(super) fn check_loose_version(
+    pub(super) fn check_version_outside_buckets(
         &self,
         principal: &Principal,
         found: &Found,
@@ -388,18 +388,19 @@ impl Authorizer {
         if principal.is_above_policies() {
             return Ok(());
         }
-        // `require_stored` fails if this node may have missed a change that made the blob private.
-        if is_public_blob(&found.record) && self.require_stored(found.blob).is_ok() {
+        // The blob counts as public only if this node has missed no change that may have made it
+        // private.
+        if is_public_blob(&found.record) && self.require_up_to_date_record(found.blob).is_ok() {
             return Ok(());
         }
-        self.check_outside_buckets(principal, Action::GetObject, found.blob)?;
+        self.check_link_or_node_right(principal, Action::GetObject, found.blob)?;
         Ok(())
     }
 
     /// Checks that the principal's credential allows `action` on a blob that is in no bucket, or
     /// whose bucket is unknown. A link to the blob allows downloading it. Anything else needs the
     /// equivalent right on the whole node.
-    fn check_outside_buckets(
+    fn check_link_or_node_right(
         &self,
         principal: &Principal,
         action: Action,
@@ -452,7 +453,7 @@ impl Authorizer {
         if !question.allows(&Requester::default(), acls, circumstances) {
             return Err(Error::UnknownPath);
         }
-        self.require_current(resource)?;
+        self.require_up_to_date_access(resource)?;
         Ok(question.exposure(acls, circumstances))
     }
 
@@ -480,15 +481,16 @@ impl Authorizer {
                 self.add_scope(&mut requester, &key.scope, identities)?;
             }
             Identity::Subject(subject) => {
-                self.require_stored(Identities::blob(self.0.owner))?;
+                self.require_up_to_date_record(Identities::blob(self.0.owner))?;
                 requester.name = Some(subject.name.clone());
                 requester.claims = Some(&subject.claims);
                 for (name, role) in identities.roles_of(subject).ok_or(Denial::RoleEnded)? {
                     requester.roles.push(name);
                     self.add_scope(&mut requester, &role.scope, identities)?;
                 }
-                // The person might have further roles. Only their `Deny` statements apply, so their
-                // policies are collected apart.
+                // A person could avoid a role by asking their provider for fewer claims. So the
+                // `Deny` statements of the roles that they might have apply too. These roles allow
+                // nothing, so their policies are collected apart.
                 let mut other = Requester::default();
                 for (name, role) in identities.other_roles_of(subject) {
                     requester.other_roles.push(name);
@@ -526,7 +528,7 @@ impl Authorizer {
         identities: &'a Identities,
     ) -> Result<(), Error> {
         let find = |name: &'a String| -> Result<(&'a str, &'a Policy), Error> {
-            self.require_stored(Identities::blob(self.0.owner))?;
+            self.require_up_to_date_record(Identities::blob(self.0.owner))?;
             let policy = identities.policies.get(name).ok_or_else(|| {
                 let why = format!(
                     "This node does not have the key's policy {name} yet. Try again, or ask an \
@@ -584,15 +586,15 @@ impl Authorizer {
 
     /// Fails if this node's disk was too full to store a change that may have made the resource
     /// private.
-    pub(super) fn require_current(&self, resource: Resource<'_>) -> Result<(), Error> {
-        self.require_current_settings(resource)?;
+    pub(super) fn require_up_to_date_access(&self, resource: Resource<'_>) -> Result<(), Error> {
+        self.require_up_to_date_bucket(resource)?;
         if let Resource::Blob(blob) = resource {
-            self.require_stored(blob)
+            self.require_up_to_date_record(blob)
         } else if let Resource::Object(owner, bucket, key) = resource
             && self.0.driver.missed_restrictions().is_some()
         {
-            // The test for missed restrictions only saves computing this GUID in the usual case.
-            self.require_stored(BlobId::of_key(owner, bucket, key))
+            // Usually nothing was missed, and the test above then avoids computing this GUID.
+            self.require_up_to_date_record(BlobId::of_key(owner, bucket, key))
         } else {
             Ok(())
         }
@@ -600,20 +602,20 @@ impl Authorizer {
 
     /// Fails if this node's disk was too full to store a change of the resource's bucket, which may
     /// have added a `Deny`.
-    fn require_current_settings(&self, resource: Resource<'_>) -> Result<(), Error> {
+    fn require_up_to_date_bucket(&self, resource: Resource<'_>) -> Result<(), Error> {
         if let Some(bucket) = resource.bucket()
             && self.0.driver.missed_restrictions().is_some()
         {
             // The settings of a bucket are the record of its empty key.
             let owner = resource.owner().unwrap_or(self.0.owner);
-            self.require_stored(BlobId::of_key(owner, bucket, ""))?;
+            self.require_up_to_date_record(BlobId::of_key(owner, bucket, ""))?;
         }
         Ok(())
     }
 
     /// Fails if this node's disk was too full to store a change of the record `blob` that may have
     /// restricted access.
-    fn require_stored(&self, blob: BlobId) -> Result<(), Error> {
+    fn require_up_to_date_record(&self, blob: BlobId) -> Result<(), Error> {
         let missed = self.0.driver.missed_restrictions();
         if missed.is_some_and(|missed| missed.affects(blob)) {
             return Err(Unavailable::DiskFull.into());
@@ -663,8 +665,8 @@ impl Question<'_> {
         })
     }
 
-    /// Returns who else may see the response to a request that is allowed without a key: anybody,
-    /// if the request is a read that no condition restricts, and otherwise fewer.
+    /// Returns who else may see the response to a request that is allowed without a key. The
+    /// response is public only if the request is a read that no condition restricts.
     fn exposure(&self, acls: &[Option<Acl>], circumstances: Option<&Circumstances>) -> Exposure {
         let stranger = Requester::default();
         // The zip of a folder has each object that its client may read, so a condition can make it
@@ -802,8 +804,8 @@ fn creator_of_link(principal: &Principal) -> Option<Principal> {
 
 /// Fails if the principal has a temporary key from STS, and `action` could leave a right behind
 /// that outlasts that key.
-fn check_not_lasting(principal: &Principal, action: Action) -> Result<(), Denial> {
-    if principal.temporary.is_some() && LASTING.contains(&action) {
+fn check_temporary_key(principal: &Principal, action: Action) -> Result<(), Denial> {
+    if principal.temporary.is_some() && OUTLASTING_ACTIONS.contains(&action) {
         return Err(Denial::Temporary);
     }
     Ok(())
@@ -812,7 +814,7 @@ fn check_not_lasting(principal: &Principal, action: Action) -> Result<(), Denial
 /// Checks the access to the members and the secrets of the network. No policy can grant that: it
 /// needs the admin key, or an open node. A session of the admin key may manage the members, but
 /// gets no secret.
-fn check_ownership(principal: &Principal, resource: Resource<'_>) -> Result<Exposure, Denial> {
+fn check_admin_key_only(principal: &Principal, resource: Resource<'_>) -> Result<Exposure, Denial> {
     match principal.identity {
         Identity::Everybody => Ok(Exposure::Public),
         Identity::Admin => Ok(Exposure::Private),

@@ -302,13 +302,13 @@ impl Service {
                     // revocations, because they are how an operator learns of the failed store.
                     let is_for_metrics = !key.is_signer() && key.scope.is_only_for_metrics();
                     if !is_for_metrics {
-                        self.require_revocations()?;
+                        self.require_up_to_date_revocations()?;
                     }
                     let validity = access.check_key(&key, self.now());
                     return Ok(Ok(LedgerKey { key, validity }));
                 }
                 // Pause below, and look again.
-                Err(Invalid::Unknown) => self.require_revocations()?,
+                Err(Invalid::Unknown) => self.require_up_to_date_revocations()?,
                 Err(why) => return Ok(Err(why)),
             }
 

@@ -192,8 +192,12 @@ impl Service {
             names.join(",")
         };
 
-        let mut permissions = BTreeSet::from([rights_at(&TYPICAL_OF_NODE, None)]);
-        for (beginning, is_prefix) in places_of(&requester) {
+        let mut permissions = BTreeSet::new();
+        let rights_on_node = rights_at(&TYPICAL_OF_NODE, None);
+        if !rights_on_node.is_empty() {
+            permissions.insert(rights_on_node);
+        }
+        for (beginning, is_prefix) in resource_beginnings(&requester) {
             let (bucket, prefix) = beginning.split_once('/').unwrap_or((&beginning, ""));
             let rights = rights_at(&TYPICAL, Some((bucket, prefix)));
             // Rights to a single path are left out.
@@ -201,8 +205,6 @@ impl Service {
                 permissions.insert(format!("{rights}:{beginning}*"));
             }
         }
-        // This is the entry for the node if the principal has no right on it.
-        permissions.remove("");
         Ok(permissions.into_iter().collect())
     }
 
@@ -212,7 +214,7 @@ impl Service {
         let identities = self.blobs.authorizer.identities()?;
         let requester = self.blobs.authorizer.requester(principal, &identities)?;
         let mut patterns = BTreeSet::new();
-        for (beginning, is_prefix) in places_of(&requester) {
+        for (beginning, is_prefix) in resource_beginnings(&requester) {
             patterns.insert(match beginning.split_once('/') {
                 Some((bucket, _)) => bucket.to_owned(),
                 None if is_prefix => format!("{beginning}*"),
@@ -223,9 +225,10 @@ impl Service {
     }
 }
 
-/// Returns where the policies of `requester` may allow something. Each place is the text with which
-/// its paths begin, and whether that is a prefix rather than a whole path.
-fn places_of(requester: &Requester<'_>) -> BTreeSet<(String, bool)> {
+/// Returns the resources on which the policies of `requester` may allow something. Each is given as
+/// the text before its first wildcard, and whether it has a wildcard, which makes that text a
+/// prefix.
+fn resource_beginnings(requester: &Requester<'_>) -> BTreeSet<(String, bool)> {
     let mut places = BTreeSet::new();
     if requester.has_all_rights {
         places.insert((String::new(), true));

@@ -43,7 +43,6 @@ impl Service {
     ) -> Result<(), Error> {
         self.require_locked()?;
         let blob = Identities::blob(self.buckets.owner);
-        // The closure returns the record to write, if any, and whether there is one.
         let writing = self.change_system_record(blob, |record| {
             let before = Identities::of(record);
             let mut after = before.clone();
@@ -57,8 +56,9 @@ impl Service {
                 self.blobs
                     .updated_authors(blob, authors, &consent.author, &old_facts, &new_facts);
             let is_changed = after != before;
-            let to_write = is_changed.then_some(SystemRecord::Identities(after));
-            Ok((to_write, is_changed))
+            let record_to_write = is_changed.then_some(SystemRecord::Identities(after));
+            // `change_system_record` writes the first value, and returns the second.
+            Ok((record_to_write, is_changed))
         });
         let is_changed = writing.await?;
         if is_changed {

@@ -50,9 +50,9 @@ pub struct ChosenKey {
 }
 
 impl KeyRequest {
-    /// Returns the consequences of issuing the key. Unless the client has chosen an id, they call
-    /// the key by its name. A random id would differ when the client repeats the request with its
-    /// confirmation, which would then not match.
+    /// Returns the consequences of issuing the key. Their text has the key's id if the client has
+    /// chosen one, and otherwise its name. A random id would change when the client repeats the
+    /// request, so the confirmation would never match.
     fn consequences(&self) -> Vec<Consequence> {
         let name = match &self.chosen {
             Some(chosen) => chosen.id.clone(),
@@ -140,8 +140,8 @@ impl Service {
         let mut id = random_key_id()?;
         let mut secret = random_secret()?;
         if let Some(chosen) = &request.chosen {
-            let (existing_key, next_id) = self.check_chosen_id(&request, chosen).await?;
-            if let Some(key) = existing_key {
+            let (equal_key, next_id) = self.check_chosen_id(&request, chosen).await?;
+            if let Some(key) = equal_key {
                 return Ok(key);
             }
             id = next_id;
@@ -177,26 +177,27 @@ impl Service {
     pub async fn check_issue(&self, consent: &Consent, request: &KeyRequest) -> Result<(), Error> {
         self.check_key_request(request)?;
         if let Some(chosen) = &request.chosen {
-            let (existing_key, _) = self.check_chosen_id(request, chosen).await?;
-            if existing_key.is_none() {
+            let (equal_key, _) = self.check_chosen_id(request, chosen).await?;
+            if equal_key.is_none() {
                 self.check_chosen_secret(&chosen.id, &chosen.secret)?;
             }
         }
         self.accept(consent, request.consequences())
     }
 
-    /// Checks that `request` may use its `chosen` id. Returns the valid key with that id if it
-    /// already is what the request asks for, and the [`KeyId`] that a new key would get. Fails if
-    /// another key has or had that id, unless the request may replace it.
+    /// Fails if another key has or had the `chosen` id, unless the request may replace that key.
+    ///
+    /// Returns two values. The first is the valid key with that id, if it already is what `request`
+    /// asks for. The second is the [`KeyId`] that a new key would get.
     async fn check_chosen_id(
         &self,
         request: &KeyRequest,
         chosen: &ChosenKey,
     ) -> Result<(Option<IssuedKey>, KeyId), Error> {
         let (existing_key, next_id) = self.look_up_chosen(&chosen.id).await?;
-        let is_id_unused = matches!(existing_key, Err(Invalid::Unknown));
+        let is_id_known = !matches!(existing_key, Err(Invalid::Unknown));
         let equal_key = existing_key.ok().filter(|key| request.is_met_by(key));
-        let belongs_to_other_key = !is_id_unused && equal_key.is_none();
+        let belongs_to_other_key = is_id_known && equal_key.is_none();
         if belongs_to_other_key && !chosen.may_replace {
             let why = format!(
                 "Another key has or had the id {}. `gossip-cdn apply` replaces it.",

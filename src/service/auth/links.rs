@@ -104,7 +104,7 @@ impl Service {
         resource: Resource<'_>,
         freshness: &Freshness,
     ) -> Result<Principal, Error> {
-        self.require_revocations()?;
+        self.require_up_to_date_revocations()?;
         let verdict = match visit.token.parse() {
             Ok(LinkCredential::Signed(token)) => {
                 self.verify_signed_link(token, resource, freshness).await
@@ -265,8 +265,10 @@ impl Service {
     }
 
     /// Returns the key that has created a link, or its last successor. The inner error says why
-    /// that key is no longer valid, and the outer one that this node cannot tell. For the admin key
-    /// and the root key, the caller has checked that their alias is not revoked.
+    /// that key is no longer valid. The outer error means that this node cannot tell.
+    ///
+    /// This does not check whether the alias of an admin key or a root key is revoked. The caller
+    /// must do that.
     async fn identity_of(&self, creator: Creator) -> Result<Result<Identity, Invalid>, Error> {
         match self.heir_of(creator)? {
             Creator::AdminKey(_) => Ok(Ok(Identity::Admin)),
@@ -377,14 +379,16 @@ impl Service {
         Ok(creator.ok_or_else(|| principal.refusal(Action::Share))?)
     }
 
-    /// Returns whether the principal can get a signed link to a blob that it has just uploaded. It
-    /// cannot if it is a person, whose links must be stored, if a policy denies it sharing, or if
-    /// it has a root key that another node has replaced.
+    /// Returns whether the principal can get a signed link to a blob that it has just uploaded.
     pub fn signs_links_for(&self, principal: &Principal) -> bool {
-        let may_share = self.authorize_unless_denied(principal, Action::Share, Resource::Node);
+        // The links of a person must be stored.
+        let is_person = principal.subject().is_some();
+        let is_sharing_denied = self
+            .authorize_unless_denied(principal, Action::Share, Resource::Node)
+            .is_err();
         let is_replaced_root_key =
             matches!(principal.identity, Identity::Root) && self.live_creator(principal).is_err();
-        principal.subject().is_none() && may_share.is_ok() && !is_replaced_root_key
+        !(is_person || is_sharing_denied || is_replaced_root_key)
     }
 
     /// Returns the target of a new link: the value by which the link identifies what it shares.

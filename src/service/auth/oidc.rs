@@ -30,7 +30,7 @@ const CLAIM_BUDGET: usize = 2048;
 const MAX_CLAIMS: usize = 100;
 const MAX_SUBJECT: usize = 255;
 /// The claims that describe a token, and not its subject.
-const OF_THE_TOKEN: [&str; 8] = [
+const CLAIMS_ABOUT_TOKEN: [&str; 8] = [
     "at_hash", "c_hash", "s_hash", "exp", "iat", "jti", "nbf", "nonce",
 ];
 
@@ -46,10 +46,11 @@ impl From<JwtError> for Error {
 }
 
 impl Service {
-    /// Issues a temporary key for the subject of a provider's `token`, and returns it with that
-    /// subject. The key has only the role `role`, or without one all roles that admit the subject.
-    /// `plain_from` is the address from which the token has crossed a network unencrypted, if it
-    /// has.
+    /// Issues a temporary key for the subject of a provider's `token`, and returns the key and the
+    /// subject. If `role` is given, the key has only that role. Otherwise it has all roles that
+    /// admit the subject.
+    ///
+    /// `plain_from` is the client's address if the token has crossed a network unencrypted.
     pub async fn assume_role(
         &self,
         token: &str,
@@ -109,16 +110,18 @@ impl Service {
     }
 }
 
-/// Returns the subject that has these `claims` at `provider`. It gets the `wanted` role if that
-/// admits it, or without a wish all roles that admit it. Fails if it gets no role. That error shows
-/// the claims, which an admin needs to add one.
+/// Returns the subject that has these `claims` at `provider`, with the roles that admit it. If a
+/// role is `wanted`, no other role is considered.
+///
+/// Fails if the subject gets no role. That error shows the claims, because an admin needs them to
+/// set up a role.
 fn admit(
     identities: &Identities,
     provider: &str,
     mut claims: Claims,
     wanted: Option<&str>,
 ) -> Result<Subject, Error> {
-    claims.retain(|name, _| !OF_THE_TOKEN.contains(&name.as_str()));
+    claims.retain(|name, _| !CLAIMS_ABOUT_TOKEN.contains(&name.as_str()));
     let subject = claims.get("sub").and_then(Claim::text).unwrap_or_default();
     let name_bytes: usize = claims.keys().map(String::len).sum();
     if subject.len() > MAX_SUBJECT || claims.len() > MAX_CLAIMS || name_bytes > CLAIM_BUDGET {

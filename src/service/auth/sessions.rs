@@ -158,7 +158,7 @@ impl Service {
         if self.now() >= session.until {
             return Ok(Err(Invalid::Expired(session.until)));
         }
-        self.require_revocations()?;
+        self.require_up_to_date_revocations()?;
         // The scripts of a site under the same host name could have read the session's secret.
         let may_have_leaked = self.may_have_hosted(session.host, session.began);
         let access = self.driver.access()?;

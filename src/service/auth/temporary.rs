@@ -306,7 +306,7 @@ impl Service {
 
     /// Returns a valid signer. Issues one if this node knows none.
     async fn find_or_issue_signer(&self) -> Result<IssuedKey, Error> {
-        self.require_revocations()?;
+        self.require_up_to_date_revocations()?;
         let _one_at_a_time = self.auth.issuing_signer.lock().await;
         let access = self.driver.access()?;
         let mut keys = access.ledger().entries().map(|entry| &entry.key);

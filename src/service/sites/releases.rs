@@ -170,7 +170,7 @@ impl Service {
     ) -> LocalBoxFuture<'a, Result<Option<Arc<SiteHead>>, Error>> {
         Box::pin(async move {
             let key = series.head();
-            self.require_current_access(Resource::Object(self.buckets.owner, bucket, &key))?;
+            self.require_up_to_date_access(Resource::Object(self.buckets.owner, bucket, &key))?;
             let parse =
                 |json: Vec<u8>| serde_json::from_slice(&json).map_err(|error| error.to_string());
             self.load(&self.sites.parsed.heads, bucket, &key, parse)

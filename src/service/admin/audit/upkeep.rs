@@ -40,6 +40,13 @@ struct BatchCount {
     by_actor: BTreeMap<String, u64>,
 }
 
+/// The root key, in the format in which entries name an actor and a time.
+struct RootKeyAge {
+    id: String,
+    /// When the key got its present secret.
+    since: String,
+}
+
 /// Returns how many bytes of lines a section keeps. Changes have no such limit, because each key's
 /// share limits them instead.
 pub(super) fn max_bytes_of(section: Section) -> u64 {
@@ -75,12 +82,12 @@ impl Service {
             // While saving fails, the queues may be too full for the entry about the gap.
             let is_all_saved = self.save_trail().await;
             if is_all_saved {
-                self.record_dropped().await;
+                self.record_queue_overflow().await;
             }
             self.save_uses_of_keys().await;
             if Instant::now() >= next_upkeep {
                 next_upkeep = Instant::now() + UPKEEP_INTERVAL;
-                self.record_left_out();
+                self.record_exceeded_rates();
                 if let Err(error) = self.tidy_trail(&mut counted).await {
                     let (_, _, why) = error.describe();
                     tracing::debug!("cannot tidy the audit trail; trying again later: {why}");
@@ -91,8 +98,8 @@ impl Service {
 
     /// Saves the last entries of a node that stops. The next start then records no gap.
     pub async fn close_trail(&self, folder: &Path) {
-        self.record_dropped().await;
-        self.record_left_out();
+        self.record_queue_overflow().await;
+        self.record_exceeded_rates();
         self.save_uses_of_keys().await;
         if self.save_trail().await {
             // If the file stays, the trail merely shows a gap where there is none.
@@ -102,7 +109,7 @@ impl Service {
 
     /// Queues an entry for each actor that has exceeded its rate of routine entries, with the
     /// number that were left out. Resets the rates for the next minute.
-    fn record_left_out(&self) {
+    fn record_exceeded_rates(&self) {
         let rates = mem::take(&mut *self.blobs.trail.0.rates.lock());
         for (actor, rate) in rates.into_iter().filter(|(_, rate)| rate.left_out > 0) {
             let entry = AuditEntry {
@@ -116,7 +123,7 @@ impl Service {
     }
 
     /// Records a gap if entries were dropped because a queue was full, and resets their count.
-    async fn record_dropped(&self) {
+    async fn record_queue_overflow(&self) {
         let mut dropped = 0;
         for waiting in self.blobs.trail.0.waiting.lock().values_mut() {
             dropped += mem::take(&mut waiting.dropped);
@@ -127,18 +134,20 @@ impl Service {
         }
     }
 
-    /// Returns the id of the root key, and the time since which it has its present secret, in the
-    /// format of entries. Returns `None` if this node has no root key, or the ledger lacks it.
-    fn root_key_since(&self) -> Result<Option<(String, String)>, Error> {
+    /// Returns since when the root key has its present secret. Returns `None` if this node has no
+    /// root key, or if the ledger lacks that key.
+    fn root_key_age(&self) -> Result<Option<RootKeyAge>, Error> {
         let access = self.driver.access()?;
         let alias = self.settings.link_aliases.root;
         let root = alias.and_then(|alias| access.ledger().root_alias(alias));
         let id = self.blobs.trail.0.root_key.clone();
-        Ok(id.zip(root.map(|root| rfc3339(root.since))))
+        let since = root.map(|root| rfc3339(root.since));
+        Ok(id.zip(since).map(|(id, since)| RootKeyAge { id, since }))
     }
 
-    /// Removes the batches that are too old or beyond their bound, and counts the share of each
-    /// actor in the others. It removes those of all nodes, because a batch may outlive its node.
+    /// Removes the batches that have expired or no longer fit into their section. This includes the
+    /// batches of other nodes, because a batch may outlive its node. Then counts how many bytes of
+    /// changes each actor has in the remaining batches.
     ///
     /// `counted` caches the counts between calls, so that only changed batches are decrypted.
     async fn tidy_trail(&self, counted: &mut Counted) -> Result<(), Error> {
@@ -152,7 +161,7 @@ impl Service {
 
         let keyring = self.encryption.keyring()?;
         let owner = self.buckets.owner;
-        let root = self.root_key_since()?;
+        let root = self.root_key_age()?;
         let mut earlier = mem::take(counted);
         let recount = move || {
             let mut recounted = Counted::new();
@@ -180,16 +189,15 @@ impl Service {
     }
 }
 
-/// Adds up the lengths of `entries` for each actor. `root` has the id of the root key, and the time
-/// since which it has its present secret. Its entries from before that time do not count, because a
-/// thief may have filled its share with the old secret.
+/// Adds up the lengths of `entries` for each actor. Skips the entries that the root key made with
+/// an earlier secret, because a thief of that secret may have filled the key's share.
 fn bytes_by_actor(
     entries: Vec<(AuditEntry, usize)>,
-    root: Option<&(String, String)>,
+    root: Option<&RootKeyAge>,
 ) -> BTreeMap<String, u64> {
     let mut shares: BTreeMap<String, u64> = BTreeMap::new();
     for (entry, bytes) in entries {
-        if let Some((id, since)) = root
+        if let Some(RootKeyAge { id, since }) = root
             && entry.actor == *id
             && entry.time < *since
         {

@@ -10,7 +10,7 @@ use crate::blobs::Blobs;
 
 impl Fact {
     /// Returns whether this fact gives or deletes something. Only such a fact has an author.
-    pub(super) fn needs_author(&self) -> bool {
+    pub(super) fn gives_or_deletes(&self) -> bool {
         matches!(self.kind, Kind::Grant | Kind::Route | Kind::Deletion)
     }
 
@@ -45,7 +45,8 @@ impl Blobs {
         Author::new(self.trail.name_of(principal), self.driver.now(), issuer)
     }
 
-    /// Decrypts the authors in the record `blob`. Without its key, they are unknown.
+    /// Decrypts the authors in the record `blob`. Returns no authors if this node cannot decrypt
+    /// them.
     pub(super) fn open_authors(
         &self,
         blob: BlobId,
@@ -79,7 +80,7 @@ impl Blobs {
         let lifted = Vec::from_iter(before.iter().filter(is_lifted));
 
         let mut authors = Authors::default();
-        for fact in after.iter().filter(|fact| fact.needs_author()) {
+        for fact in after.iter().filter(|fact| fact.gives_or_deletes()) {
             let fingerprint = fact.fingerprint();
             let is_widened = lifted.iter().any(|restriction| restriction.restricts(fact));
             if is_widened || !before.contains(fact) {

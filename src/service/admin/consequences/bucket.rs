@@ -48,15 +48,15 @@ fn is_about_site_rule(consequence: &Consequence) -> bool {
 }
 
 impl Encryption {
-    /// Returns the facts of the bucket `name`. Of a site whose key is lost, only the host names are
-    /// known.
+    /// Returns the facts of the bucket `name` and of its site. If this node cannot decrypt the
+    /// settings of the site, it uses only the host names, which are stored in the clear.
     pub(crate) fn facts_of_bucket(
         &self,
         owner: &OwnerSettings,
         name: &str,
         config: &BucketConfig,
     ) -> Vec<Fact> {
-        let mut facts = bucket_facts(owner, name, config);
+        let mut facts = facts_without_site(owner, name, config);
         if let Some(stored) = &config.site {
             let site = self
                 .open_site(name, stored)
@@ -80,7 +80,11 @@ struct Facts<'a> {
 }
 
 /// Returns the facts of the bucket `name`, without those of its site.
-pub(super) fn bucket_facts(owner: &OwnerSettings, name: &str, config: &BucketConfig) -> Vec<Fact> {
+pub(super) fn facts_without_site(
+    owner: &OwnerSettings,
+    name: &str,
+    config: &BucketConfig,
+) -> Vec<Fact> {
     let BucketConfig {
         public,
         is_listable,

@@ -18,20 +18,23 @@ use crate::auth::{Principal, Resource};
 use crate::blobs::Blobs;
 use crate::{Error, Service};
 
-/// Which consequences a request names by its nature.
+/// Which consequences a request *names*, that is, obviously asks for. They need no confirmation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Naming {
-    /// It sets single values, and so names all that follows. So does any request of S3, which has
-    /// no way to confirm.
+    /// The request sets single values, and so names all their consequences. So does any request of
+    /// S3, which has no way to confirm.
     Everything,
-    /// It edits or removes a bucket or a site, and does not name the links, the logs and the
-    /// passwords that depend on it.
+    /// The request edits or removes a bucket or a site. It does not name the end of the links, the
+    /// logs and the passwords that depend on that bucket or site.
     Settings,
-    /// It is a file. That names what it has, but no host name, link or restriction that it lacks.
+    /// The request applies a file of settings. It names what the file contains, but not the end of
+    /// a host name, link or restriction that the file lacks.
     File,
-    /// It is a file, and asks to remove what that lacks. This names no link and no restriction.
+    /// The request applies a file of settings, and asks to remove what the file lacks. It still
+    /// does not name the end of a link or a restriction.
     PruningFile,
-    /// It sets a value that does not show its danger, so each consequence needs a confirmation.
+    /// The request sets a value whose danger is not obvious, so each consequence needs a
+    /// confirmation.
     Nothing,
 }
 
@@ -47,10 +50,10 @@ pub struct Consent {
 }
 
 impl Naming {
-    /// Returns whether a request of this kind obviously asks for `consequence`, which then needs no
-    /// confirmation. Most requests ask for what they add or change. Then only a removal can be an
-    /// unexpected side effect, and the kinds differ in which removals they ask for.
-    fn names(self, consequence: &Consequence) -> bool {
+    /// Returns whether a request of this kind must confirm `consequence`. Except for
+    /// [`Self::Nothing`], only a removal can need that, and the kinds differ in which removals they
+    /// do not expect.
+    fn needs_confirmation(self, consequence: &Consequence) -> bool {
         // A removal is recognised by its effect: removing a restriction exposes something, and
         // removing anything else ends it.
         let is_restriction = matches!(consequence.topic, Topic::Guard | Topic::Deny);
@@ -61,13 +64,13 @@ impl Naming {
         };
         let is_removal = consequence.effect == effect_of_removal;
         let unexpected_removals: &[Topic] = match self {
-            Self::Nothing => return false,
+            Self::Nothing => return true,
             Self::Everything => &[],
             Self::Settings => &[Topic::Link, Topic::AccessLog, Topic::Guard],
             Self::PruningFile => &[Topic::Link, Topic::Guard, Topic::Deny],
             Self::File => &[Topic::Link, Topic::Guard, Topic::Deny, Topic::SiteName],
         };
-        !(is_removal && unexpected_removals.contains(&consequence.topic))
+        is_removal && unexpected_removals.contains(&consequence.topic)
     }
 }
 
@@ -82,14 +85,14 @@ impl Consent {
         }
     }
 
-    /// Returns the consent of an author who cannot be asked, and so accepts everything.
-    pub fn unasked(author: &Principal) -> Self {
+    /// Returns a consent by which `author` accepts every consequence without a confirmation.
+    pub fn accepting_all(author: &Principal) -> Self {
         Self::new(author.clone(), Naming::Everything, None)
     }
 
     /// Returns the consent to a change that the node makes by itself.
     pub fn by_node() -> Self {
-        Self::unasked(&Principal::ADMIN)
+        Self::accepting_all(&Principal::ADMIN)
     }
 
     /// Returns all consequences that were accepted.
@@ -116,21 +119,20 @@ impl Blobs {
         if new.is_empty() {
             return Ok(());
         }
-        // A key that has filled its share of the audit trail may still take access away.
-        let only_takes_away = new.iter().copied().all(takes_access_away);
-        if !only_takes_away {
-            self.trail.check_share(&consent.author)?;
+        let are_all_exempt = new.iter().copied().all(is_exempt_from_audit_quota);
+        if !are_all_exempt {
+            self.trail.check_room_for(&consent.author)?;
         }
 
-        let is_all_asked_for = new.iter().all(|it| consent.naming.names(it));
+        let needs_confirmation = new.iter().any(|it| consent.naming.needs_confirmation(it));
         // A confirmation is the hash of the whole list.
         let text = serde_json::to_vec(&all).map_err(Error::internal)?;
         let confirmation = ContentHash::of(&text).to_string();
-        let is_confirmed = match &consent.confirmation {
+        let may_proceed = match &consent.confirmation {
             Some(sent) => *sent == confirmation,
-            None => is_all_asked_for,
+            None => !needs_confirmation,
         };
-        if !is_confirmed {
+        if !may_proceed {
             return Err(Error::NeedsConsent(Box::new(Unconfirmed {
                 consequences: self.visible_to(&consent.author, all.into_iter().collect()),
                 confirmation,
@@ -183,11 +185,12 @@ impl Service {
     }
 }
 
-/// Returns whether `consequence` can belong to a change that only takes access away: it ends
-/// something other than a protection of files, or it is about a link.
-fn takes_access_away(consequence: &Consequence) -> bool {
-    // Any consequence for a link counts. Making a folder private lets its links upload again, and
-    // must never be refused for that.
+/// Returns whether a key that has filled its share of the audit trail may still cause
+/// `consequence`. Such a key must remain able to take access away. So it may end anything but a
+/// protection of files.
+fn is_exempt_from_audit_quota(consequence: &Consequence) -> bool {
+    // Every consequence for a link is exempt, even one that exposes something. Making a folder
+    // private lets its links upload again, and must not be refused for that.
     consequence.topic == Topic::Link
         || (consequence.effect == Effect::Ends && consequence.topic != Topic::Protection)
 }

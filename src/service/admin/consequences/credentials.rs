@@ -78,7 +78,7 @@ impl Service {
     ) -> Result<Vec<Consequence>, Error> {
         let mut links = self.valid_links().await?;
         links.retain(|link| {
-            let creator = self.subject_behind(link);
+            let creator = self.valid_subject_of(link);
             // `roles_of` returns `None` as soon as one of the person's roles has ended.
             creator.is_some_and(|creator| after.roles_of(&creator).is_none())
         });

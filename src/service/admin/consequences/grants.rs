@@ -92,7 +92,7 @@ impl Service {
         // Adds the grants among `facts`, with the authors that their record `blob` has for them.
         let mut add = |blob: BlobId, authors: Option<&Encrypted<Authors>>, facts: Vec<Fact>| {
             let authors = self.blobs.open_authors(blob, authors);
-            for fact in facts.into_iter().filter(Fact::needs_author) {
+            for fact in facts.into_iter().filter(Fact::gives_or_deletes) {
                 let author = authors.of(fact.fingerprint()).cloned();
                 grants.push(Grant { fact, author });
             }

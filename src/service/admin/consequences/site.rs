@@ -244,10 +244,11 @@ fn may_overlap(one: &SiteRule, other: &SiteRule) -> bool {
 }
 
 impl Service {
-    /// Returns the consequences that giving the bucket `name` the settings `site` has outside those
-    /// settings: for the passwords of its live release, and for undeclared host names, which stop
-    /// working when the first site gets a host name. Fails if a new guard would cover a public
-    /// object.
+    /// Returns the side effects of giving the bucket `name` the site settings `site`. Fails if a
+    /// new guard would cover a public object.
+    ///
+    /// There are two. The passwords of the live release may begin or cease to apply. And undeclared
+    /// host names stop working when the first site gets a host name.
     pub async fn side_effects_of_site(
         &self,
         name: &str,
@@ -268,9 +269,9 @@ impl Service {
         Ok(consequences)
     }
 
-    /// Returns what the settings `site` do to the passwords of the live release. They begin to
-    /// apply if the site starts to use its releases. They end if it stops, except where a rule of
-    /// `site` requires a password too.
+    /// Returns how the new settings `site` affect the passwords of the live release. If the site
+    /// starts to use its releases, these passwords begin to apply. If it stops using them, each
+    /// password ends, unless a rule of `site` also requires one for that path.
     async fn changes_of_release_passwords(
         &self,
         name: &str,

@@ -5,12 +5,12 @@ use gossip_cdn_protocol::model::bucket::site::{SiteRule, SiteSettings};
 use gossip_cdn_protocol::model::grant::policy::Policy;
 use gossip_cdn_protocol::model::owner::system::OwnerSettings;
 
-use super::bucket::bucket_facts;
+use super::bucket::facts_without_site;
 use super::site::site_facts;
 use super::{Consequence, Effect, compare, server_of};
 
 fn between_buckets(before: &BucketConfig, after: &BucketConfig) -> Vec<Consequence> {
-    let facts = |config| bucket_facts(&OwnerSettings::default(), "box", config);
+    let facts = |config| facts_without_site(&OwnerSettings::default(), "box", config);
     compare(&facts(before), &facts(after))
 }
 

@@ -292,12 +292,12 @@ impl Service {
     /// Returns the name of the person who has created a link, if one has, and this node can read
     /// it.
     pub fn person_behind(&self, link: &StoredLink) -> Option<String> {
-        Some(self.subject_behind(link)?.name)
+        Some(self.valid_subject_of(link)?.name)
     }
 
     /// Returns the person who has created a link. Returns `None` if a key has created it, if one of
     /// the person's roles has ended, or if this node cannot decrypt the record.
-    pub(crate) fn subject_behind(&self, link: &StoredLink) -> Option<Subject> {
+    pub(crate) fn valid_subject_of(&self, link: &StoredLink) -> Option<Subject> {
         let Ok(Some(Ok(subject))) = self.subject_of(link) else {
             return None;
         };

@@ -416,9 +416,12 @@ fn clean_headers(object: &mut Object) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the key that `key` gets in a visit to `folder`. Without the right to read,
-/// `in/tax/scan.pdf` moves into a folder of the visit: `in/upload-3f9a1c07b2e4/tax/scan.pdf`.
-/// People who may read expect their file next to the others, so they get `in/tax/3f9a1c-scan.pdf`.
+/// Returns the key under which an upload to `folder` is stored in a `visit`, which is a secret that
+/// a client sends with several uploads.
+///
+/// Without the right to read, `in/tax/scan.pdf` moves into a folder of the visit:
+/// `in/upload-3f9a1c07b2e4/tax/scan.pdf`. People who may read expect their file next to the others,
+/// so they get `in/tax/3f9a1c-scan.pdf`.
 fn key_of_visit(key: &str, folder: &str, may_read: bool, visit: &[u8]) -> String {
     // The hash keeps a visitor from choosing the folder of another one.
     let digits = ContentHash::of(visit).to_string();

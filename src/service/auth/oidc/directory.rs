@@ -133,7 +133,8 @@ impl Directory {
         {
             return Arc::clone(entry);
         }
-        // Forget the removed providers. The others are fetched again when they are needed.
+        // So many entries must include those of removed providers. Drop all entries: the providers
+        // that still exist are fetched again when they are needed.
         if entries.len() >= MAX_ENTRIES {
             entries.clear();
         }
