@@ -543,13 +543,13 @@ impl Buckets {
         self.blobs.barriers.pass().await?;
         let consent = Consent::by_node();
         // The node's own consent accepts every consequence, and collects them.
-        self.check_configure_of(&consent, &self.bucket_or_new(name)?, change)?;
+        self.check_settings_change(&consent, &self.bucket_or_new(name)?, change)?;
         Ok(consent.accepted())
     }
 
     /// Fails if [`Self::configure`] would refuse to apply `change` to `bucket`, which need not be
     /// stored yet. Writes nothing.
-    pub fn check_configure_of(
+    pub fn check_settings_change(
         &self,
         consent: &Consent,
         bucket: &Bucket,
@@ -702,14 +702,17 @@ impl Buckets {
         // removing one also needs `Action::Admin`.
         let is_admin =
             may(Action::PutBucketPolicy)? && (!bucket.config.has_quota() || may(Action::Admin)?);
-        // This node's defaults may differ from the general ones, and neither set counts.
+        // A bucket has no settings of its own if it has the general defaults, or those of this
+        // node.
         let has_settings = bucket.config != defaults && bucket.config != self.default_config();
         if has_settings && !is_admin {
             return Err(Denial::HasSettings.into());
         }
         let mut owner = self.owner_settings()?;
         self.forget_removed(&mut owner)?;
-        // An access log that writes into this bucket needs a lifecycle rule, which `defaults` lack.
+        // The removal also takes away the lifecycle rules, as a reset to `defaults` would. This
+        // check refuses that if an access log writes into the bucket, because the log needs its
+        // rule.
         access_logs::check_settings(&owner, &bucket.name, &defaults)
     }
 

@@ -38,11 +38,11 @@ struct KeySources {
     driver: Handle,
     owner: OwnerId,
     /// The keys that the node had at its start; `None` at an open node.
-    known: Option<BTreeSet<DataKey>>,
+    keys_at_start: Option<BTreeSet<DataKey>>,
     /// The keyring as of a revision of the store, once it has a current key.
     cached: RwLock<Option<(Revision, Arc<Keyring>)>>,
     /// The key that a read or a list has last failed to find.
-    missed: RwLock<Option<DataKeyId>>,
+    last_missing_key: RwLock<Option<DataKeyId>>,
 }
 
 impl Encryption {
@@ -52,17 +52,17 @@ impl Encryption {
             store,
             driver,
             owner: identity.owner(),
-            known: identity
+            keys_at_start: identity
                 .node_credentials
                 .map(|credentials| credentials.secrets.data_keys),
             cached: RwLock::default(),
-            missed: RwLock::default(),
+            last_missing_key: RwLock::default(),
         }))
     }
 
     /// Returns whether this node can encrypt at all, which an open node cannot.
     pub fn is_available(&self) -> bool {
-        self.0.known.is_some()
+        self.0.keys_at_start.is_some()
     }
 
     /// Fails if this node is open, and so cannot encrypt.
@@ -88,11 +88,16 @@ impl Encryption {
 
         let revision = sources.store.revision();
         let current = sources.driver.access()?.ledger().data_key().cloned();
-        let known = sources.known.clone().unwrap_or_default();
-        let keyring = Keyring::new(sources.owner, current, &known, &self.earlier_keys()?);
+        let keys_at_start = sources.keys_at_start.clone().unwrap_or_default();
+        let keyring = Keyring::new(
+            sources.owner,
+            current,
+            &keys_at_start,
+            &self.earlier_keys()?,
+        );
         let keyring = Arc::new(keyring);
-        // The cache is renewed only when the record of the earlier keys changes, but the current
-        // key arrives with the ledger. So a keyring without it is not cached, or it would stay.
+        // Do not cache a keyring that lacks the current key. That key arrives with the ledger, and
+        // a change of the ledger does not renew the cache.
         if keyring.current().is_ok() {
             *sources.cached.write() = Some((revision, Arc::clone(&keyring)));
         }
@@ -102,7 +107,7 @@ impl Encryption {
     /// Remembers for `doctor` if `error` is about a key that this node lacks.
     fn note_missing_key(&self, error: &KeyError) {
         if let KeyError::Missing(id) = error {
-            *self.0.missed.write() = Some(*id);
+            *self.0.last_missing_key.write() = Some(*id);
         }
     }
 

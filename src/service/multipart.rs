@@ -118,7 +118,8 @@ impl MultipartUploads {
     /// Returns whether `client` has begun this upload, or has the right to abort the uploads of
     /// others. All clients without a key count as one. The caller checks the right to upload.
     fn may_continue(&self, client: &Principal, upload: &Upload) -> Result<bool, Error> {
-        // An upload is charged to the key that began it. Without a key, both numbers are `None`.
+        // An upload is charged to the key that began it. If neither that request nor this one has a
+        // key, `None` equals `None` here.
         let initiator = upload.charged_to.map(|charged| charged.key);
         if initiator == client.identity.number() {
             return Ok(true);

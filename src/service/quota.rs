@@ -258,7 +258,8 @@ impl Quotas {
         if tags.size() <= object.tags.size() {
             return Ok(None);
         }
-        let bytes = version_cost(version).saturating_add(tags.size() - object.tags.size());
+        let growth = tags.size() - object.tags.size();
+        let bytes = version_cost(version).saturating_add(growth);
         let demand = Demand::new(&object.bucket, Destination::Record(blob), bytes);
         self.reserve(demand).await
     }

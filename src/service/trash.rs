@@ -79,7 +79,7 @@ impl TrashCursor {
     }
 
     /// Encodes the cursor that continues after the entry `last`, for the `next` of a response.
-    fn next(&self, last: EntryName) -> Result<String, Error> {
+    fn encode_after(&self, last: EntryName) -> Result<String, Error> {
         let cursor = Self {
             after: Some(last),
             ..*self
@@ -142,7 +142,7 @@ impl Service {
                 listed.push(entry);
             }
             if listed.len() >= limit || entries.examined >= MAX_EXAMINED {
-                page.next = Some(cursor.next(name)?);
+                page.next = Some(cursor.encode_after(name)?);
                 break;
             }
         }
@@ -158,7 +158,9 @@ impl Service {
     /// Describes an entry. Leaves `complete` false, for the caller to fill in. Returns `None` if
     /// the entry was restored, which means that its place has the same file again.
     fn describe_entry(&self, entry: &TrashEntry) -> Result<Option<TrashedFile>, Error> {
-        let payload = &self.encryption.try_decrypt(entry.blob, payload_of(entry)?);
+        let payload = &self
+            .encryption
+            .decrypt_if_possible(entry.blob, payload_of(entry)?);
         let id = TrashId::of(&entry.version);
         let blob = self.guid_to_restore_to(entry, payload);
         let record = self.store.blob(blob)?.unwrap_or_default();
@@ -172,7 +174,7 @@ impl Service {
         // An encrypted copy does not count as the same file, so its plain original stays listed.
         if let Some(current) = current
             && current.is_encrypted() == payload.is_encrypted()
-            && rewrite::is_same_file(&self.encryption.try_decrypt(blob, current), payload)
+            && rewrite::is_same_file(&self.encryption.decrypt_if_possible(blob, current), payload)
         {
             return Ok(None);
         }

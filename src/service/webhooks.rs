@@ -52,7 +52,7 @@ impl Service {
             request,
             agent: shortened(agent.unwrap_or_default()),
         };
-        self.encryption.store_writer(&writer).ok().map(Box::new)
+        self.encryption.conceal_writer(&writer).ok().map(Box::new)
     }
 
     /// Adds a webhook to `settings`, or changes it there, and returns its endpoint. Stores nothing.
@@ -102,7 +102,7 @@ impl Service {
 
         let old_limit = old.map(|old| old.max_waiting);
         let webhook = Webhook {
-            endpoint: self.encryption.store_endpoint(&endpoint)?,
+            endpoint: self.encryption.conceal_endpoint(&endpoint)?,
             buckets: match &request.buckets {
                 Some(buckets) => buckets.iter().cloned().collect(),
                 None => old.map(|old| old.buckets.clone()).unwrap_or_default(),

@@ -555,7 +555,7 @@ impl<'a> Plan<'a> {
             buckets::configure(name, entry, self.prunes, config)?;
         }
         if let Some(site) = self.setup.sites.get(name) {
-            config.site = Some(self.service.encryption.store_site(name, site)?);
+            config.site = Some(self.service.encryption.conceal_site(name, site)?);
         } else if self.prunes {
             config.site = None;
         }

@@ -110,9 +110,9 @@ impl Sites {
             ..
         } = *explanation;
         // The site's own guards come first. Any passwords of a release are added below.
-        let release_passwords = &[];
+        let no_release_passwords = &[];
         explanation
-            .add_guards(path, Target::Own, release_passwords)
+            .add_guards(path, Target::Own, no_release_passwords)
             .await;
 
         let encoded_path = url.path().strip_prefix('/').unwrap_or_default();
@@ -226,9 +226,9 @@ impl Sites {
 }
 
 impl Explanation<'_> {
-    /// Lists each restriction that the site's rules and `release_passwords` put on `path`, unless
-    /// an earlier call has listed it. Then checks the request against them, unless it is refused
-    /// already: only the first refusal is reported.
+    /// Adds to the response each restriction that the site's rules and `release_passwords` put on
+    /// `path`, without duplicates. Also checks the request against these restrictions, and records
+    /// the first refusal.
     async fn add_guards(
         &mut self,
         path: &Spellings,

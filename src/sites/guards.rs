@@ -126,11 +126,11 @@ impl ExactPattern {
     /// `/a/b/*`, because its own `*` can cover `b/`. A pattern without `*` must equal that start.
     fn may_match_start_of(&self, other: &Self) -> bool {
         let start = other.0.split('*').next().unwrap_or_default();
-        let reaches_wildcard = match self.0.split_once('*') {
+        let wildcard_covers_rest = match self.0.split_once('*') {
             Some((own_start, _)) => start.starts_with(own_start),
             None => false,
         };
-        reaches_wildcard || matches_wildcards(&self.0, start)
+        wildcard_covers_rest || matches_wildcards(&self.0, start)
     }
 }
 

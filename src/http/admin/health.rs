@@ -157,7 +157,9 @@ pub(crate) async fn at_risk(
             if matches!(file.safety, Safety::Unavailable | Safety::Damaged) {
                 recoverable = true;
             }
-            let payload = service.encryption.try_decrypt(file.blob, &file.payload);
+            let payload = service
+                .encryption
+                .decrypt_if_possible(file.blob, &file.payload);
             let mut blob =
                 BlobResponse::new(&base_url, file.blob, file.version, Some(&payload), now);
             blob.copies = Some(file.copies);

@@ -94,7 +94,7 @@ pub(crate) async fn list_returned(
         .as_deref()
         .map(str::parse::<BlobId>)
         .transpose()?;
-    Ok(uncached_json(service.returned(after)?))
+    Ok(uncached_json(service.returned_objects(after)?))
 }
 
 /// Empties this node's list of the deleted objects that a recovery has brought back. The objects

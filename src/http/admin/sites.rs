@@ -599,7 +599,7 @@ async fn update_site(
         config.site = None;
         if let Some(site) = &site {
             admit(service, &principal, &service.api_hosts()?, name, site)?;
-            config.site = Some(service.encryption.store_site(name, site)?);
+            config.site = Some(service.encryption.conceal_site(name, site)?);
         }
         Ok(())
     };

@@ -55,7 +55,7 @@ impl Call {
         let consent = Consent::accepting_all(&self.principal);
         self.service
             .buckets
-            .check_configure_of(&consent, bucket, &change)?;
+            .check_settings_change(&consent, bucket, &change)?;
         self.note_consequences(&consent);
         let mut config = bucket.config.clone();
         change(&mut config)?;

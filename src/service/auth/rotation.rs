@@ -21,8 +21,8 @@ const HOUR: u64 = 3600 * 1000;
 pub(super) struct KeyUses(RwLock<BTreeMap<KeyId, WallTime>>);
 
 impl Blobs {
-    /// Refuses a policy that names the successor of a rotated key by its own id. Policies know a
-    /// successor by the id of the original key, so the statement would have no effect.
+    /// Refuses a policy that contains the id of a rotated key's successor. Policies know a
+    /// successor by the id of the original key, so such a statement would have no effect.
     pub(crate) fn check_named_keys(&self, policy: &Policy) -> Result<(), Error> {
         let access = self.driver.access()?;
         for id in policy.named_keys() {
@@ -40,8 +40,9 @@ impl Blobs {
 }
 
 impl Service {
-    /// Issues a successor of the key `public_id`, and lets that key expire in `overlap` seconds.
-    /// The successor has its rights, its name in policies, its links and what is left of its quota.
+    /// Replaces the key `public_id` with a new one, its successor. The old key expires in `overlap`
+    /// seconds. The successor inherits the old key's rights, name in policies, links and remaining
+    /// quota.
     pub async fn rotate_key(
         &self,
         consent: &Consent,

@@ -103,8 +103,8 @@ fn sealing_key_of(signer: &IssuedKey) -> DataKey {
     .into()
 }
 
-/// Derives the secret of the temporary key `id`. `sealing_key` has encrypted its `token`. `parent`
-/// is the secret of the key whose rights it has, if any.
+/// Derives the secret of the temporary key `id`. `sealing_key` is the key that has encrypted
+/// `token`. `parent` is the secret of the parent key, if there is one.
 fn secret_of_temporary_key(
     sealing_key: &DataKey,
     id: &str,
@@ -261,7 +261,7 @@ impl Service {
     }
 
     /// Encrypts `value` so that all nodes of this owner can read it, but only for `purpose`.
-    /// Returns the text, which begins with the id of a signer, and the key that has encrypted it.
+    /// Returns the encrypted text and the key that was used. The text begins with the signer's id.
     pub(super) async fn seal(
         &self,
         purpose: &str,

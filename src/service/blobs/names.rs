@@ -125,7 +125,7 @@ impl Blobs {
         if let Some(payload) = &mut written.payload
             && payload.is_encrypted()
         {
-            *payload = encryption.try_decrypt(written.blob, payload);
+            *payload = encryption.decrypt_if_possible(written.blob, payload);
         }
         Ok(written)
     }

@@ -62,7 +62,7 @@ impl Encryption {
 
     /// Returns a payload of the record `blob` in plain form, or as it is stored if this node cannot
     /// read the file.
-    pub fn try_decrypt(&self, blob: BlobId, payload: &Payload) -> Payload {
+    pub fn decrypt_if_possible(&self, blob: BlobId, payload: &Payload) -> Payload {
         self.decrypt(blob, payload)
             .unwrap_or_else(|_| payload.clone())
     }

@@ -11,7 +11,7 @@ use crate::Error;
 
 impl Encryption {
     /// Returns the form in which the bucket `name` stores `site`.
-    pub fn store_site(&self, name: &str, site: &SiteSettings) -> Result<StoredSite, Error> {
+    pub fn conceal_site(&self, name: &str, site: &SiteSettings) -> Result<StoredSite, Error> {
         let settings = self.conceal(self.bucket_record(name), site)?;
         Ok(StoredSite::new(site, settings))
     }
@@ -22,7 +22,7 @@ impl Encryption {
     }
 
     /// Returns the form in which the owner's settings store the endpoint of a webhook.
-    pub(crate) fn store_endpoint(
+    pub(crate) fn conceal_endpoint(
         &self,
         endpoint: &Endpoint,
     ) -> Result<Confidential<Endpoint>, Error> {
@@ -35,7 +35,7 @@ impl Encryption {
     }
 
     /// Returns the form in which an event stores its writer.
-    pub(crate) fn store_writer(&self, writer: &Writer) -> Result<Confidential<Writer>, Error> {
+    pub(crate) fn conceal_writer(&self, writer: &Writer) -> Result<Confidential<Writer>, Error> {
         self.conceal(OwnerSettings::blob(self.0.owner), writer)
     }
 

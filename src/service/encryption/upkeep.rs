@@ -43,10 +43,10 @@ impl Service {
         }
         let keyring = self.encryption.keyring()?;
         // The key that a request has last failed to find. The node may have got it since.
-        let missed = *self.encryption.0.missed.read();
+        let last_missing = *self.encryption.0.last_missing_key.read();
         Ok(KeyStanding {
             missing: keyring.current().is_err(),
-            unknown: missed.is_some_and(|id| keyring.keys().all(|key| key.id() != id)),
+            unknown: last_missing.is_some_and(|id| keyring.keys().all(|key| key.id() != id)),
             unsaved: !self.are_keys_stored()?,
             exposed: self.store.has_encrypted_files(self.buckets.owner)?
                 && self.store.has_had_plain_keys()?,
@@ -60,7 +60,8 @@ impl Service {
         Ok(needed_update == Ok(None))
     }
 
-    /// Runs the job once. Does nothing at an open node, and fails while the node is still joining.
+    /// Stores the keys of replaced secrets, and encrypts the settings that are still plain. Does
+    /// nothing at an open node, and fails while the node is still joining.
     async fn update_encrypted_records(&self) -> Result<(), Error> {
         if !self.encryption.is_available() {
             return Ok(());
@@ -88,7 +89,7 @@ impl Service {
         let encrypt = |settings: &mut OwnerSettings| {
             for webhook in settings.webhooks.values_mut() {
                 if let Confidential::Plain(endpoint) = &webhook.endpoint {
-                    webhook.endpoint = self.encryption.store_endpoint(endpoint)?;
+                    webhook.endpoint = self.encryption.conceal_endpoint(endpoint)?;
                 }
             }
             Ok(())
@@ -112,7 +113,7 @@ impl Service {
                 if let Some(site) = &mut config.site
                     && let Confidential::Plain(settings) = &site.settings
                 {
-                    *site = self.encryption.store_site(&bucket.name, settings)?;
+                    *site = self.encryption.conceal_site(&bucket.name, settings)?;
                 }
                 Ok(())
             };

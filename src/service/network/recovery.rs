@@ -45,7 +45,10 @@ impl Service {
 
     /// Returns the next page of the deleted objects that a recovery has brought back, without those
     /// of other owners. The result is empty after the last page.
-    pub fn returned(&self, mut after: Option<BlobId>) -> Result<Vec<ReturnedObject>, Error> {
+    pub fn returned_objects(
+        &self,
+        mut after: Option<BlobId>,
+    ) -> Result<Vec<ReturnedObject>, Error> {
         let mut objects = Vec::new();
         // An empty result would mean the end, so read on if a whole page is left out.
         while objects.is_empty() {
@@ -63,7 +66,8 @@ impl Service {
         Ok(objects)
     }
 
-    /// Describes a returned object, unless it has just been deleted.
+    /// Describes an object that a recovery has brought back. Returns `None` if it has been deleted
+    /// again.
     fn describe_returned(&self, blob: BlobId) -> Result<Option<ReturnedObject>, Error> {
         let record = self.store.blob(blob)?.unwrap_or_default();
         let Some(object) = record.winner().and_then(|winner| winner.object()) else {

@@ -56,9 +56,10 @@ impl Service {
         }
     }
 
-    /// Returns true only if the sites and these `records` have not changed since `baseline`, and
-    /// this node has no reason to doubt its records. The reasons are that it has become or ceased
-    /// to be the only voter, that it has missed a change of access, or that it is still joining.
+    /// Returns whether the sites and these `records` are known to be the same as at `baseline`.
+    ///
+    /// This node cannot know that if it has become or ceased to be the only voter, if it has missed
+    /// a change of access, or if it is still joining.
     pub fn is_unchanged(&self, baseline: Baseline, records: &[BlobId]) -> bool {
         let is_same_record = |blob: &BlobId| self.store.is_unchanged(*blob, baseline.records);
         records.iter().all(is_same_record)

@@ -33,19 +33,18 @@ fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
     if site.files != FileSource::Bucket {
         return prefixes;
     }
-    // A guard whose rule sends its requests to an origin server covers no files, unless a later
-    // rule sends some of them back to the bucket. So the rules are read from the last to the first.
+    // A later rule can override the origin of an earlier one, so read the rules from the last.
     let mut later_rule_serves_files = false;
     for rule in site.rules.iter().rev() {
         let origin = rule.origin.as_ref();
-        let has_server = origin.is_some_and(|name| site.origins.contains_key(name));
-        if restricts_access(rule) && (!has_server || later_rule_serves_files) {
+        let sends_to_server = origin.is_some_and(|name| site.origins.contains_key(name));
+        let may_reach_files = !sends_to_server || later_rule_serves_files;
+        if restricts_access(rule) && may_reach_files {
             prefixes.push(Glob::new(&rule.path).key_prefix().to_owned());
         }
-        // The only `origin` without a server is `files`, which stands for the site's own files.
-        if origin.is_some() && !has_server {
-            later_rule_serves_files = true;
-        }
+        // The only `origin` that is no server is `files`, which stands for the site's own files.
+        let sends_to_files = origin.is_some() && !sends_to_server;
+        later_rule_serves_files |= sends_to_files;
     }
     prefixes
 }
@@ -83,8 +82,8 @@ impl Encryption {
         Ok(())
     }
 
-    /// Fails if a guard of its site may cover the object `key` of the bucket `name`, so that the
-    /// object cannot have a public ACL.
+    /// Checks that the object `key` of the bucket `name` may have a public ACL. Fails if a guard of
+    /// the bucket's site may cover that key.
     pub(crate) fn check_unguarded(
         &self,
         name: &str,
@@ -104,7 +103,8 @@ impl Encryption {
 
     /// Returns the public prefixes of the bucket `name` that a guard of its site may cover.
     fn guarded_and_public(&self, name: &str, config: &BucketConfig) -> Vec<String> {
-        // Nothing is guarded without a site. Nor if its key is lost, because it is then not served.
+        // Nothing is guarded without a site. A site that cannot be decrypted is not served, so it
+        // counts as none.
         let Some(Ok(site)) = config.site.as_ref().map(|it| self.open_site(name, it)) else {
             return Vec::new();
         };
@@ -138,7 +138,8 @@ impl Service {
             }
             Ok(true) // Continue the scan.
         };
-        // The prefixes are folded, and the stored keys are not. So scan the whole bucket.
+        // The prefixes are normalized by `folded_key`, and the stored keys are not. So a matching
+        // key may be anywhere in the bucket.
         self.buckets.scan(name, "", check).await
     }
 }

@@ -19,9 +19,9 @@ use crate::{Error, Service};
 pub(super) struct MergedEntries<'a> {
     service: &'a Service,
     path: &'a TrashPath,
-    /// An entry that an earlier page has returned. It is read again for what it says about the
-    /// earlier versions of its file.
-    skipped: Option<EntryName>,
+    /// The last entry of the previous page. It is not returned again, but it is read, because it
+    /// may correct the older versions of its file.
+    last_of_earlier_page: Option<EntryName>,
     /// The name with which the next call to the nodes begins.
     from: Option<EntryName>,
     has_more: bool,
@@ -41,7 +41,7 @@ impl<'a> MergedEntries<'a> {
         Self {
             service,
             path,
-            skipped: after.clone(),
+            last_of_earlier_page: after.clone(),
             from: after,
             has_more: true,
             fetched: VecDeque::new(),
@@ -52,8 +52,8 @@ impl<'a> MergedEntries<'a> {
         }
     }
 
-    /// Returns the next entry, or `None` after the last. The versions of a file come newest first,
-    /// and each is corrected with what the one before it shows.
+    /// Returns the next entry, or `None` after the last. The versions of a file come newest first.
+    /// Each is corrected with the next newer one: see [`TrashEntry::learn_from_later`].
     pub(super) async fn next(&mut self) -> Result<Option<TrashEntry>, Error> {
         loop {
             while self.fetched.is_empty() && self.has_more {
@@ -69,7 +69,7 @@ impl<'a> MergedEntries<'a> {
                 entry.learn_from_later(later);
             }
             self.previous = Some(entry.clone());
-            let was_on_earlier_page = self.skipped == Some(name);
+            let was_on_earlier_page = self.last_of_earlier_page == Some(name);
             if !was_on_earlier_page {
                 self.examined += 1;
                 return Ok(Some(entry));
@@ -85,15 +85,17 @@ impl<'a> MergedEntries<'a> {
         };
         let answers = self.service.ask_nodes(Audience::Own, request).await?;
         self.missing.extend(answers.missing);
-        // A node that lacks room pushes its oldest entries out early. An entry is gone only if all
-        // nodes have done so, hence the minimum. It is `None` if any has pushed nothing out.
-        // A node without entries may be new, and does not count.
+        // A node that lacks room pushes its oldest entries out early, and reports up to which time.
+        // An entry is gone only if all nodes have pushed it out, so take the earliest time, or
+        // `None` if any node reports none. A node without entries may be new, and does not count.
         let witnesses = answers
             .received
             .iter()
             .filter(|page| !page.entries.is_empty());
         let pushed_out = witnesses.map(|page| page.pushed_out).min().flatten();
+        // Over all pages, keep the latest time up to which entries may be gone.
         self.pushed_out = self.pushed_out.max(pushed_out);
+
         let (entries, next) = merge(answers.received);
         if next.is_some() && next <= self.from {
             return Err(Error::internal(
@@ -107,9 +109,9 @@ impl<'a> MergedEntries<'a> {
     }
 }
 
-/// Merges one page of each node, up to where the shortest of them ends. Returns the entries, and
-/// the name with which the next pages begin. An entry counts as having been public only if most of
-/// the pages have it.
+/// Merges one page of each node, up to the first name at which any node has more to send. Returns
+/// the entries, and that name, with which the next pages begin. An entry counts as having been
+/// public only if most of the pages have it.
 fn merge(pages: Vec<TrashAnswer>) -> (VecDeque<TrashEntry>, Option<EntryName>) {
     let nodes = pages.len();
     let next = pages.iter().filter_map(|page| page.next.clone()).min();

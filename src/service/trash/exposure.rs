@@ -40,12 +40,13 @@ impl Service {
         {
             return Ok(false);
         }
-        Ok(!self.has_private_copy(entry)?)
+        Ok(!self.may_have_private_copy(entry)?)
     }
 
-    /// Returns whether a private file has got the content of `entry` since that was uploaded. An
-    /// older one does not count, because the owner has published its content afterwards.
-    fn has_private_copy(&self, entry: &TrashEntry) -> Result<bool, Error> {
+    /// Returns whether the content of `entry` may have been copied to a private file after its
+    /// upload. A private file from before the upload does not count, because the owner has
+    /// published the content since.
+    fn may_have_private_copy(&self, entry: &TrashEntry) -> Result<bool, Error> {
         let payload = payload_of(entry)?;
         // All empty files share their block, and they have nothing to hide.
         let Some(block) = payload.blocks().find(|block| block.size > 0) else {
@@ -69,13 +70,13 @@ impl Service {
 
         // These entries are known to be private. For the live files, that is still to be checked.
         for other in &removed {
-            if self.is_later_copy(other.blob, &other.version, entry)? {
+            if self.may_be_later_copy(other.blob, &other.version, entry)? {
                 return Ok(true);
             }
         }
         for blob in sharers.iter().map(|key| key.blob).chain(encrypted) {
             for version in store.blob(blob)?.unwrap_or_default().versions() {
-                if self.is_later_copy(blob, version, entry)? && self.is_private(version)? {
+                if self.may_be_later_copy(blob, version, entry)? && self.is_private(version)? {
                     return Ok(true);
                 }
             }
@@ -85,7 +86,7 @@ impl Service {
 
     /// Returns whether this `version` of `blob` is a later file of this owner that may have the
     /// content of `entry`. Only the sizes and the first blocks are compared.
-    fn is_later_copy(
+    fn may_be_later_copy(
         &self,
         blob: BlobId,
         version: &Version,

@@ -155,7 +155,7 @@ impl TrashRestore<'_> {
                     || bytes >= MAX_BYTES
                     || entries.examined >= MAX_EXAMINED
                 {
-                    return Ok((chosen, Some(self.cursor.next(last)?)));
+                    return Ok((chosen, Some(self.cursor.encode_after(last)?)));
                 }
             }
             if self.prefers_older_than(best.as_ref()) && self.is_wanted(&entry).await? {
@@ -198,16 +198,19 @@ impl TrashRestore<'_> {
     }
 
     /// Returns whether to skip an entry because it has nothing to restore.
-    ///
-    /// - In a restore to another place, that is the empty marker of a folder that goes to the root
-    ///   of a bucket, where its key would be empty.
-    /// - In a restore in place, it is an earlier (archived) version of a file that has not changed
-    ///   since the target time.
     fn has_nothing_to_restore(&self, entry: &TrashEntry) -> Result<bool, Error> {
-        if let Some((_, folder)) = &self.destination {
-            let is_root = folder.is_empty() && self.path.relative(&entry.name().key).is_empty();
-            return Ok(is_root && payload_of(entry)?.size == 0);
-        }
+        let Some((_, folder)) = &self.destination else {
+            return self.is_history_of_unchanged_file(entry);
+        };
+        // The empty object that marks a folder cannot go to the root of a bucket: it has no key
+        // there.
+        let gets_empty_key = folder.is_empty() && self.path.relative(&entry.name().key).is_empty();
+        Ok(gets_empty_key && payload_of(entry)?.size == 0)
+    }
+
+    /// Returns whether `entry` is an earlier (archived) version of a file that has not changed
+    /// since the target time.
+    fn is_history_of_unchanged_file(&self, entry: &TrashEntry) -> Result<bool, Error> {
         let Some(since) = self.target_time() else {
             return Ok(false);
         };

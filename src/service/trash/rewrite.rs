@@ -14,7 +14,7 @@ use gossip_cdn_protocol::model::grant::policy::Action;
 use gossip_cdn_protocol::model::object::{Acl, Object, ObjectError};
 use gossip_cdn_protocol::model::trash::{TrashEntry, TrashId, TrashPath};
 use gossip_cdn_protocol::model::version::PayloadKind;
-use gossip_cdn_protocol::{BlobId, Payload, Record};
+use gossip_cdn_protocol::{BlobId, Payload, Record, WallTime};
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_schema::trash::{RestoreOutcome, RestoredFile};
 use gossip_cdn_server::write_queue::Ticket;
@@ -40,7 +40,7 @@ impl TrashRestore<'_> {
         is_complete: bool,
     ) -> Result<RestoredFile, Error> {
         let encryption = &self.service.encryption;
-        let mut payload = encryption.try_decrypt(entry.blob, payload_of(entry)?);
+        let mut payload = encryption.decrypt_if_possible(entry.blob, payload_of(entry)?);
         let path = TrashPath::of(&entry.name()).to_string();
         let mut file = RestoredFile {
             to: path.clone(),
@@ -77,8 +77,8 @@ impl TrashRestore<'_> {
         Ok(file)
     }
 
-    /// Checks that `payload` may be written to its place, and writes it, except in a dry run. Adds
-    /// warnings to `file`.
+    /// Checks that `payload` may be written to its place, and writes it, except in a dry run.
+    /// `is_complete` says whether all blocks of `entry` can be read. Adds warnings to `file`.
     async fn try_rewrite(
         &self,
         entry: &TrashEntry,
@@ -99,19 +99,23 @@ impl TrashRestore<'_> {
             // The caller could not decrypt the payload. Try again, to fail with the reason.
             service.decrypt_entry(entry)?;
         }
-        let config = self.adapt(&mut payload, &mut file.warnings)?;
+        let config = self.prepare_payload(&mut payload, &mut file.warnings)?;
 
         let record = self.record_after_removal(blob, entry).await?;
         let current = record.winner().and_then(|winner| winner.content.payload());
-        // `Clock` lets the write succeed only if the record is still the one that was read here.
+        // The write must fail if the place changes meanwhile. `Absent` requires that it is still
+        // empty, and `Clock` that its record is still the one that was read here.
         let precondition = match current {
             None => Precondition::Absent,
-            // Ask again, because the file may have been uploaded anew since it was found lost.
+            // The file was lost when `entry` was chosen, but it may have been uploaded again since.
             Some(_) if self.request.lost && self.is_lost(entry).await? => {
                 Precondition::Clock(record.join())
             }
             Some(current)
-                if is_same_file(&service.encryption.try_decrypt(blob, current), &payload) =>
+                if is_same_file(
+                    &service.encryption.decrypt_if_possible(blob, current),
+                    &payload,
+                ) =>
             {
                 return Ok(RestoreOutcome::Unchanged);
             }
@@ -169,7 +173,7 @@ impl TrashRestore<'_> {
     /// passed, and what its bucket does not allow. Adds `warnings` for the client, and returns the
     /// settings of that bucket, or the defaults outside buckets. Fails if the key cannot be
     /// written: it is empty or not valid, or belongs to the releases of a site.
-    fn adapt(
+    fn prepare_payload(
         &self,
         payload: &mut Payload,
         warnings: &mut Vec<String>,
@@ -207,9 +211,21 @@ impl TrashRestore<'_> {
             return Err(Error::BucketState(why.to_owned()));
         }
         drop_what_is_not_allowed(&config, object, warnings);
+        self.drop_acl_under_guard(&config, object, warnings)?;
+        warn_of_lifecycle(&config, object, size, now, warnings);
+        Ok(config)
+    }
+
+    /// Removes the public ACL of `object` if a guard of the bucket's site covers its key.
+    fn drop_acl_under_guard(
+        &self,
+        config: &BucketConfig,
+        object: &mut Object,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Error> {
         if object.acl == Some(Acl::PublicRead) {
             let encryption = &self.service.encryption;
-            match encryption.check_unguarded(&object.bucket, &config, &object.key) {
+            match encryption.check_unguarded(&object.bucket, config, &object.key) {
                 // This error means that a guard of the site covers the key.
                 Err(Error::BucketState(_)) => {
                     object.acl = None;
@@ -218,22 +234,7 @@ impl TrashRestore<'_> {
                 verdict => verdict?,
             }
         }
-
-        // Warn if a lifecycle rule will delete the file, which is the current version from now on.
-        let standing = Standing::Current(now);
-        let lifecycle = &config.lifecycle;
-        if let Some((expiry, rule)) = lifecycle.expiry(&object.key, size, &object.tags, standing) {
-            let when = if expiry <= now {
-                "at once".to_owned()
-            } else {
-                format!("at {}", rfc3339(expiry))
-            };
-            warnings.push(format!(
-                "The lifecycle rule {:?} deletes the file again {when}.",
-                rule.id
-            ));
-        }
-        Ok(config)
+        Ok(())
     }
 
     /// Reads the record `blob`. If it still has the version of `entry`, gossip has yet to bring the
@@ -348,6 +349,29 @@ impl TrashRestore<'_> {
         };
         let chunks = reader.read_removed(&source).map_err(|_| incomplete());
         blobs.receive(ticket, target, plan, shape, chunks).await
+    }
+}
+
+/// Adds a warning if a lifecycle rule will delete `object`, once it is restored at the time `now`.
+fn warn_of_lifecycle(
+    config: &BucketConfig,
+    object: &Object,
+    size: u64,
+    now: WallTime,
+    warnings: &mut Vec<String>,
+) {
+    let standing = Standing::Current(now);
+    let lifecycle = &config.lifecycle;
+    if let Some((expiry, rule)) = lifecycle.expiry(&object.key, size, &object.tags, standing) {
+        let when = if expiry <= now {
+            "at once".to_owned()
+        } else {
+            format!("at {}", rfc3339(expiry))
+        };
+        warnings.push(format!(
+            "The lifecycle rule {:?} deletes the file again {when}.",
+            rule.id
+        ));
     }
 }
 

@@ -30,7 +30,8 @@ impl Service {
         let settings = OwnerSettings::of(&record.unwrap_or_default());
         let period = settings.trash.unwrap_or_default();
         let Some((bucket, key)) = place else {
-            // The GUID of an object is no path in the trash, and its bucket and key are unknown.
+            // The trash lists an object under its bucket and key. If the caller has only the
+            // object's GUID, that path is unknown.
             let has_trash = period != TrashPeriod::OFF && !blob.is_of_key();
             return Ok(has_trash.then_some(TrashPath::Blob(blob)));
         };

@@ -109,7 +109,7 @@ impl Backlog {
     /// Returns the events of `batches` to send now, with one list for each key. The key that has
     /// waited longest comes first. Returns none while [`MAX_HELD`] keys are held.
     pub(super) fn sendable_by_key<'b>(&self, batches: &'b [EventBatch]) -> Vec<Vec<Event<'b>>> {
-        if self.is_full() {
+        if self.holds_too_many_keys() {
             return Vec::new();
         }
         let mut lists: Vec<Vec<Event<'b>>> = Vec::new();
@@ -125,7 +125,7 @@ impl Backlog {
     }
 
     /// Returns whether so many keys are held that only their events are tried.
-    pub(super) fn is_full(&self) -> bool {
+    pub(super) fn holds_too_many_keys(&self) -> bool {
         self.held.len() >= MAX_HELD
     }
 
@@ -169,7 +169,8 @@ impl Backlog {
     /// Records that an event has failed, and holds its key. The pause before the next attempt
     /// doubles each time that the same error recurs.
     ///
-    /// Returns whether the failure is still new, which it is until the pause is [`LONGEST_PAUSE`].
+    /// Returns whether the failure counts as new: true until the pause has grown to
+    /// [`LONGEST_PAUSE`].
     pub(super) fn on_failed(&mut self, event: Event<'_>, error: String) -> bool {
         let (batch, index) = event;
         let key = key_of(event);
@@ -177,8 +178,8 @@ impl Backlog {
             Some(held) if held.error == error => LONGEST_PAUSE.min(2 * held.pause),
             Some(_) | None => FIRST_PAUSE,
         };
-        // While no key was held, the batches were read from the start, and `self.cursor` was
-        // ignored. From now on it counts, so it must begin at the start too.
+        // `self.cursor` is used only while a key is held, so it may be out of date. Reset it when
+        // the first key is held.
         if self.held.is_empty() {
             self.cursor = QUEUE_START;
         }

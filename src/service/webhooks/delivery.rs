@@ -193,7 +193,7 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         }
 
         let has_more = count_events(batches) >= PAGE && first_attempts.failed.get() == 0;
-        if self.backlog.borrow().is_full() {
+        if self.backlog.borrow().holds_too_many_keys() {
             Ok(STANDBY_INTERVAL)
         } else if has_more {
             Ok(BUSY_INTERVAL)
@@ -275,8 +275,8 @@ impl<P: AsyncFn(WebhookMessage) -> Result<(), String>> EventQueue<'_, P> {
         if error == webhook.error {
             return Ok(());
         }
-        // If another node has replaced this node's error with its own, leave that. Otherwise nodes
-        // that fail for different reasons would keep overwriting each other's.
+        // Report each error only once, unless it has been cleared. Otherwise two nodes with
+        // different errors would keep overwriting each other's reports.
         let was_reported = error.is_some() && error == *self.reported_error.borrow();
         if was_reported && webhook.error.is_some() {
             return Ok(());

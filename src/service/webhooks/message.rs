@@ -17,8 +17,8 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use sha2::Sha256;
 
-/// What Amazon S3 gives as the address of a write that it has made by itself.
-const NO_ADDRESS: &str = "s3.amazonaws.com";
+/// What Amazon S3 gives as the address and the principal of a write that it has made by itself.
+const AMAZON_ITSELF: &str = "s3.amazonaws.com";
 
 /// A `POST` to a webhook.
 pub struct WebhookMessage {
@@ -141,7 +141,7 @@ fn principal_of(dialect: Dialect, writer: Option<&Writer>) -> &str {
     match dialect {
         Dialect::Minio => "",
         Dialect::Amazon if writer.is_some() => "Anonymous",
-        Dialect::Amazon => NO_ADDRESS,
+        Dialect::Amazon => AMAZON_ITSELF,
     }
 }
 
@@ -163,7 +163,7 @@ fn request_parameters(dialect: Dialect, writer: Option<&Writer>) -> Value {
         Dialect::Amazon if writer.is_some_and(|writer| writer.address.is_ipv4()) => {
             json!({ "sourceIPAddress": address_of(writer) })
         }
-        Dialect::Amazon => json!({ "sourceIPAddress": NO_ADDRESS }),
+        Dialect::Amazon => json!({ "sourceIPAddress": AMAZON_ITSELF }),
     }
 }
 

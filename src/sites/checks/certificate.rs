@@ -9,9 +9,10 @@ use super::is_localhost;
 
 /// How long before its end a certificate from a file counts as expiring, in milliseconds. Programs
 /// that renew such files do so earlier.
-const EXPIRING: u64 = 14 * 24 * 3600 * 1000;
-/// A short-lived certificate counts as expiring only in this last part of its lifetime.
-const EXPIRING_PART: u64 = 6;
+const EXPIRING_MS: u64 = 14 * 24 * 3600 * 1000;
+/// A certificate's lifetime is divided into this many parts. It counts as expiring only in the last
+/// one, so that a short-lived certificate does not always get a warning.
+const LIFETIME_PARTS: u64 = 6;
 
 /// The certificates that a node shows to visitors.
 pub trait CertificateSource: Send + Sync {
@@ -100,7 +101,7 @@ fn judge_provided(from: WallTime, until: WallTime, now: WallTime) -> CheckResult
     }
     let lifetime_ms = until.0 - from.0;
     let remaining_ms = until.0 - now.0;
-    if remaining_ms < EXPIRING.min(lifetime_ms / EXPIRING_PART) {
+    if remaining_ms < EXPIRING_MS.min(lifetime_ms / LIFETIME_PARTS) {
         let detail = format!("has a certificate that expires soon, on {}", day(until));
         return CheckResult::warning(detail, renew);
     }

@@ -111,10 +111,10 @@ fn unresolved(error: &LookupError, domain: &str, network: &DnsResponse) -> Check
     }
 }
 
-/// Judges a name by who has answered at those of its addresses that no node has.
+/// Judges a name by the `answers` from its addresses that belong to no node.
 ///
-/// It is fine if nodes have answered. It gets a warning if another server has, or if nobody has and
-/// there is no harmless explanation. In all other cases the result is unknown.
+/// The name is fine if these addresses lead to nodes. It gets a warning if one leads to another
+/// server, or if all are silent without a harmless explanation. Otherwise the result is unknown.
 fn judge(answers: &[(IpAddr, Responder)], domain: &str, network: &DnsResponse) -> CheckResult {
     let addresses_with = |responders: &[Responder]| {
         let mut addresses = Vec::new();

@@ -43,9 +43,9 @@ struct Port {
     is_https: bool,
 }
 
-/// Calls `address` under the name `host`, at all likely ports at once, and returns who has
-/// answered. If the ports differ, the greatest [`Responder`] counts. An address that may be a
-/// cloud's metadata service is never called.
+/// Calls `address` under the name `host`, at all likely ports at once, and returns the greatest
+/// [`Responder`] among the answers. An address that may be a cloud's metadata service is never
+/// called.
 pub(super) async fn identify(checkup: &Checkup<'_>, host: &str, address: IpAddr) -> Responder {
     if may_serve_metadata(address) {
         return Responder::Nobody;
@@ -55,7 +55,7 @@ pub(super) async fn identify(checkup: &Checkup<'_>, host: &str, address: IpAddr)
         calls.push(timeout(TIMEOUT, call(checkup, host, address, port)));
     }
 
-    // No answer beats `NodeByHttps`, so the other calls are not awaited after that.
+    // `NodeByHttps` is the greatest responder, so stop waiting once a call has found one.
     let mut best = Responder::Nobody;
     while best != Responder::NodeByHttps
         && let Some(result) = calls.next().await

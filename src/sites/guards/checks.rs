@@ -42,6 +42,13 @@ pub(crate) struct Visitor<'a> {
     pub(crate) refuse_own_key: Option<&'a dyn Fn() -> Result<(), Problem>>,
 }
 
+impl Visitor<'_> {
+    /// Returns whether the request is only being explained, and will not be served.
+    fn is_only_explained(&self) -> bool {
+        self.refuse_own_key.is_none()
+    }
+}
+
 /// What a request leads to.
 #[derive(Clone, Copy)]
 pub(crate) enum Target<'a> {
@@ -83,12 +90,12 @@ pub struct Checks<'a> {
     /// The positions of the rules whose addresses, rates and passwords were checked.
     checked_rules: Vec<usize>,
     /// The lists of signers whose signature was verified, each with a path and a query.
-    signed: Vec<(&'a [String], String)>,
+    verified_signatures: Vec<(&'a [String], String)>,
     /// The names of the login servers that have agreed, each with a path and a query.
     consents: Vec<(&'a str, String)>,
     /// The headers that the login servers have set for the origin.
-    pub(super) copied: HeaderMap,
-    /// The `Set-Cookie` headers of their consents.
+    pub(super) login_headers: HeaderMap,
+    /// The `Set-Cookie` headers that the login servers have sent for the visitor.
     pub(crate) new_cookies: Vec<HeaderValue>,
     /// Whether any guard applies.
     pub(crate) is_guarded: bool,
@@ -96,6 +103,7 @@ pub struct Checks<'a> {
     is_restricted: bool,
     /// Whether a signature or a login server has judged a path.
     has_judged_path: bool,
+    /// Whether a password guard applies, so that `Authorization` is meant for the site itself.
     pub(super) has_password: bool,
     opens_private_file: bool,
 }
@@ -120,9 +128,9 @@ impl<'a> Checks<'a> {
             worker,
             passwords,
             checked_rules: Vec::new(),
-            signed: Vec::new(),
+            verified_signatures: Vec::new(),
             consents: Vec::new(),
-            copied: HeaderMap::new(),
+            login_headers: HeaderMap::new(),
             new_cookies: Vec::new(),
             is_guarded: false,
             is_restricted: false,
@@ -237,18 +245,18 @@ impl<'a> Checks<'a> {
     /// Counts the request against the guard's rate limit, and fails if that is exceeded. A request
     /// that is only explained does not count.
     fn check_rate(&self, guard: &Guard) -> Result<(), Refusal> {
-        // A request that is only explained is the one kind without this callback.
-        let is_real_request = self.visitor.refuse_own_key.is_some();
+        if self.visitor.is_only_explained() {
+            return Ok(());
+        }
         match &guard.rate {
-            Some(limiter) if is_real_request => {
-                limiter.take(self.visitor.address).map_err(Refusal::Rate)
-            }
-            Some(_) | None => Ok(()),
+            Some(limiter) => limiter.take(self.visitor.address).map_err(Refusal::Rate),
+            None => Ok(()),
         }
     }
 
     /// Fails unless the request has the user name and the password of one of `logins`.
     async fn check_password(&mut self, logins: &[String]) -> Result<(), Refusal> {
+        // Note that a password guard applies, whether or not the visitor passes it.
         self.is_guarded = true;
         self.is_restricted = true;
         self.has_password = true;
@@ -273,10 +281,10 @@ impl<'a> Checks<'a> {
             Target::OwnFile(_) => Target::Own,
             Target::Own | Target::OtherFile(_) | Target::Proxy(_) | Target::Override => target,
         };
-        let Some(uri) = self.judged_uri(target)? else {
-            return Ok(()); // An override needs no verdict.
+        let Some(uri) = self.begin_judging(target)? else {
+            return Ok(()); // The path is in a header that the origin will not get.
         };
-        let is_already_verified = self.signed.contains(&(names, uri.clone()));
+        let is_already_verified = self.verified_signatures.contains(&(names, uri.clone()));
         if is_already_verified {
             return Ok(());
         }
@@ -285,30 +293,32 @@ impl<'a> Checks<'a> {
         };
 
         let visitor = &self.visitor;
+        // Only the request's own path has a second spelling: the one that the visitor has sent.
+        let sent_path = if matches!(target, Target::Own) {
+            &self.credentials.sent_path
+        } else {
+            &uri
+        };
         let request = SignedRequest {
             scheme: if visitor.is_https { "https" } else { "http" },
             host: &match host_port(visitor.request) {
                 Some(port) => format!("{}:{port}", self.name.host),
                 None => self.name.host.clone(),
             },
-            sent_path: if matches!(target, Target::Own) {
-                &self.credentials.sent_path
-            } else {
-                &uri
-            },
+            sent_path,
             canonical_path: &uri,
             address: visitor.address,
             now: visitor.now,
         };
         let verdict = signature.verify(&self.site.signers, names, &request);
         verdict.map_err(Refusal::Signature)?;
-        self.signed.push((names, uri));
+        self.verified_signatures.push((names, uri));
         Ok(())
     }
 
-    /// Asks the guard's login server about `target`, if it names one, and fails unless that agrees.
-    /// The server is not asked about its own paths, nor twice about the same one. `label` names the
-    /// rule.
+    /// Asks the guard's login server about `target`, and fails unless the server agrees. Passes if
+    /// the guard names no login server. A server is not asked about its own paths, nor twice about
+    /// the same path. `label` names the guard's rule in a refusal.
     async fn check_forward_auth(
         &mut self,
         guard: &Guard,
@@ -321,8 +331,8 @@ impl<'a> Checks<'a> {
         let site = self.site;
         let login = site.logins.iter().find(|login| login.origin == *name);
         let login = login.ok_or_else(|| Problem::internal("a rule names no login server"))?;
-        let Some(uri) = self.judged_uri(target).map_err(|why| why.by(label))? else {
-            return Ok(()); // An override needs no verdict.
+        let Some(uri) = self.begin_judging(target).map_err(|why| why.by(label))? else {
+            return Ok(()); // The path is in a header that the origin will not get.
         };
         let question = (login.origin.as_str(), uri);
         let is_own_path = self.own_login.is_some_and(|own| own.origin == *name);
@@ -330,8 +340,8 @@ impl<'a> Checks<'a> {
             return Ok(());
         }
 
-        // The login server will see the header `Authorization`, unless that has a password of the
-        // site. It must not see an access key of this network, so refuse a request that has one.
+        // A login server must not see an access key of this network. It gets the header
+        // `Authorization` unless a password guard has used that header, so check the header first.
         if let Some(refuse_own_key) = self.visitor.refuse_own_key
             && !self.has_password
         {
@@ -344,12 +354,12 @@ impl<'a> Checks<'a> {
         Ok(())
     }
 
-    /// Returns the canonical path and the query of `target`, for a signature or a login server to
-    /// judge, and notes that a path was judged. Fails if the path is ambiguous.
+    /// Notes that a signature or a login server judges `target`, and returns the canonical path and
+    /// query to judge. Fails if the path is ambiguous.
     ///
     /// Returns `None` for a path in a header such as `X-Original-URL` ([`Target::Override`]). That
-    /// needs no verdict, because the header is removed.
-    fn judged_uri(&mut self, target: Target<'_>) -> Result<Option<String>, Refusal> {
+    /// header is removed from the request, so there is nothing to judge.
+    fn begin_judging(&mut self, target: Target<'_>) -> Result<Option<String>, Refusal> {
         let own = &self.visitor.request.uri;
         let uri = match target {
             Target::Override => return Ok(None),
@@ -402,12 +412,11 @@ impl<'a> Checks<'a> {
 
     /// Returns whether the request has passed a guard with its signature.
     pub(crate) fn is_signed(&self) -> bool {
-        !self.signed.is_empty()
+        !self.verified_signatures.is_empty()
     }
 
     /// Describes for the cache how the request goes to `origin`. Call it after all checks, because
-    /// it includes the headers that login servers have set. The result forwards no header that
-    /// overrides the path.
+    /// the result includes the headers that login servers have set.
     pub(crate) fn destination<'d>(
         &self,
         origin: &'d Arc<Origin>,
@@ -418,8 +427,9 @@ impl<'a> Checks<'a> {
         'a: 'd,
     {
         let copied_names = &self.site.copied_headers;
-        // A request for a login server's own path goes to that server. In any other, the headers
-        // that login servers have set replace the visitor's headers of those names.
+        // A request for a login server's own path gets the changes that this server needs. In any
+        // other request, the headers from login servers replace those that the visitor has sent
+        // under the same names.
         let changes = match self.own_login {
             Some(login) => {
                 let uri = &self.visitor.request.uri;
@@ -428,7 +438,7 @@ impl<'a> Checks<'a> {
             None => HeaderChanges {
                 removes_overrides: self.has_judged_path,
                 removed: copied_names.clone(),
-                added: self.copied.clone(),
+                added: self.login_headers.clone(),
             },
         };
         // Added headers may tell the origin who the visitor is. The response may then be personal,
@@ -449,6 +459,7 @@ impl<'a> Checks<'a> {
             sharing,
             upgrades: decision.upgrades,
             has_site_password: self.has_password,
+            // The caller may allow a header such as `X-Original-URL`, once it has checked its path.
             keeps_path_override: false,
             changes,
         }

@@ -119,9 +119,9 @@ impl Checks<'_> {
     pub(super) fn on_consent(&mut self, login: &Login, consent: &HeaderMap) {
         for name in &login.copy_headers {
             // The latest consent replaces the values of an earlier one, even if it has none.
-            self.copied.remove(name);
+            self.login_headers.remove(name);
             for value in consent.get_all(name) {
-                self.copied.append(name.clone(), value.clone());
+                self.login_headers.append(name.clone(), value.clone());
             }
         }
         for header in consent.get_all(header::SET_COOKIE) {

@@ -204,8 +204,8 @@ impl Service {
 
 /// Exchanges the code of a sign-in for its tokens, by a POST to the provider's token endpoint.
 ///
-/// The client's secret goes by Basic authentication if the provider lists that method, or lists
-/// none. Otherwise it goes in the form, and also if Basic fails and the provider lists both.
+/// If the provider lists Basic authentication or no method at all, the client's secret is first
+/// sent that way. The other way is to send the secret in the form.
 async fn redeem(
     provider: &Provider,
     client_id: &str,
