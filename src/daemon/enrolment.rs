@@ -148,7 +148,7 @@ impl Opening<'_> {
             trash: TrashPeriod::USUAL,
             refuses_open_folder: has_key_or_secret && !may_leave_open_network,
             folder_keys: config.folder_keys(),
-            sets_keys_aside: None,
+            set_aside_keys_in: None,
         };
         self.state_file.create_if_missing()?;
         let (store, writer) = open_store(config, self.dir, options).await?;

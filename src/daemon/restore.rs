@@ -276,7 +276,7 @@ fn draft_setting_keys_aside(
 ) -> Result<Draft, RestoreError> {
     let aside = data.join(format!("old-keys-{old_id}"));
     let new_keys = NewKeys {
-        sets_aside: Some(aside.clone()),
+        set_aside_keys_in: Some(aside.clone()),
         ..new_keys(folder_keys)?
     };
     let restoration = Restoration::of_copy(data, new_keys)?;

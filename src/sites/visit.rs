@@ -133,6 +133,7 @@ impl<F: Files> Visit<'_, F> {
         }
 
         let request = self.request;
+        // The guards call this so that no login server sees an access key of this network.
         let refuse_own_key = || (self.files.refuse_own_key()).map_err(|it| self.files.problem(it));
         let visitor = Visitor {
             request: request.head(),

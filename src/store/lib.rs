@@ -201,7 +201,7 @@ pub struct Options {
     pub folder_keys: FolderKeys,
     /// The folder to which the keys are moved that `folder_keys` cannot open. With `None`, the
     /// opening fails with [`OpenError::WrongSecret`] instead.
-    pub sets_keys_aside: Option<std::path::PathBuf>,
+    pub set_aside_keys_in: Option<std::path::PathBuf>,
 }
 
 impl Options {
@@ -218,7 +218,7 @@ impl Options {
             entry: None,
             refuses_open_folder: false,
             folder_keys: FolderKeys::default(),
-            sets_keys_aside: None,
+            set_aside_keys_in: None,
         }
     }
 }

@@ -181,7 +181,7 @@ fn decide_identity(
     view: &View,
     options: &Options,
 ) -> Result<Result<Identity, OpenError>, Error> {
-    if let Some(refusal) = secrets::check_values(dir, view, options)? {
+    if let Some(refusal) = secrets::set_aside_or_refuse(dir, view, options)? {
         return Ok(Err(refusal));
     }
     let identity = next_identity(view, options)?;
@@ -619,8 +619,8 @@ fn stored_credentials(view: &View, options: &Options) -> Result<Option<NodeCrede
         return Ok(None);
     };
     credentials.secrets = view.secret_json(options, tables::OWNER_SECRETS)?;
-    // An invited node has its data key only in the ledger, which loses it when the secret changes.
-    // So copy it to the credentials.
+    // An invited node has its data key only in the ledger. The ledger drops that key when the
+    // owner's secret changes, so the credentials keep a copy.
     let ledger: Ledger = view.secret_json(options, tables::LEDGER)?;
     let data_keys = &mut credentials.secrets.data_keys;
     data_keys.extend(ledger.data_key().cloned());

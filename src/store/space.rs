@@ -224,8 +224,8 @@ impl Booking {
         }
     }
 
-    /// Begins an empty reservation for a piece of a known block. It counts as part of a restore if
-    /// that block is in the trash, and the trash has a hold.
+    /// Begins an empty reservation for a piece of `block`. A restore puts a hold on the trash. So
+    /// the piece counts as part of a restore if any hold exists and `block` is in the trash.
     pub(crate) fn for_block(shared: &Arc<Shared>, block: ContentHash) -> Self {
         let has_hold = !shared.trash.holds.lock().is_empty();
         let mut booking = Self::new(shared);
@@ -263,7 +263,7 @@ impl Booking {
         }
         shared.make_room().await?;
         // Held entries of the trash do not give way to a restore, so room may still be short.
-        if self.is_restoring && !shared.shortages(Need::Restores).is_empty() {
+        if self.is_restoring && !shared.shortages(Need::AllWrites).is_empty() {
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.bytes += std::mem::take(&mut more.bytes);
@@ -351,7 +351,7 @@ impl Store {
         let mut allocated = 0;
         for block in wanted {
             bytes = bytes.saturating_add(block.size);
-            allocated += self.shared.arrivals.allocated(block.hash);
+            allocated += self.shared.arrivals.received_into_folder(block.hash);
         }
         self.room_for_rest(bytes, allocated)
     }
@@ -383,13 +383,13 @@ impl Store {
         self.shared.http_cache_allowance()
     }
 
-    /// Returns whether a block of `size` bytes is worth caching: it must take at most half of the
-    /// room that the cache can use.
+    /// Returns whether a block of `size` bytes is worth caching: it must take less than half of
+    /// the room that the cache can use.
     pub fn may_cache(&self, size: u64) -> bool {
         let needed = size.saturating_mul(2);
         let trashed = self.shared.local_bytes().trashed;
-        // The cache must not push out the trash. So if there is any, the cache can use neither its
-        // room, nor that of the uploads and fetches that are under way.
+        // The cache must not push out the trash. So while pieces are trashed, neither their bytes
+        // nor the reserved bytes of uploads and fetches are available to the cache.
         let unavailable = if trashed > 0 {
             trashed + self.shared.space.booked.lock().bytes
         } else {

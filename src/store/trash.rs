@@ -111,8 +111,8 @@ impl TrashUsage {
         self.queues.is_empty()
     }
 
-    /// Notes that an entry of `owner` was removed before its period had ended. `time` is the
-    /// entry's own time. Only the latest such time of each owner is kept.
+    /// Notes that an entry of `owner` was removed before its period had ended. `time` is when
+    /// its version was removed, or else written. Only the latest time of each owner is kept.
     pub(crate) fn on_pushed_out(&mut self, owner: Option<OwnerId>, time: WallTime) {
         match self
             .pushed_out

@@ -104,8 +104,8 @@ pub struct Upload {
     buffered: AlignedBuffer,
     /// Lets `buffered` grow beyond [`SMALL_BUFFER`].
     loan: Option<Loan>,
-    /// Whether the buffer before was a full one.
-    is_fast: bool,
+    /// Whether the previous buffer had [`BUFFER`] bytes.
+    has_filled_largest_buffer: bool,
     booking: Booking,
     /// The bytes that it has booked.
     booked: u64,
@@ -177,7 +177,7 @@ impl Upload {
             size: 0,
             buffered: AlignedBuffer::default(),
             loan: None,
-            is_fast: false,
+            has_filled_largest_buffer: false,
             booking: Booking::new(shared),
             booked: 0,
             appender: None,
@@ -262,8 +262,7 @@ impl Upload {
     /// nothing if the present buffer is as large, or the budget is used up.
     fn enlarge_buffer(&mut self) {
         let yet_to_come = usize::try_from(self.booked - self.size).unwrap_or(BUFFER);
-        // A client that has filled a whole buffer before gets the largest one at once.
-        let size = if self.is_fast {
+        let size = if self.has_filled_largest_buffer {
             BUFFER
         } else {
             let needed = self.buffered.len() + yet_to_come.min(BUFFER);
@@ -323,7 +322,7 @@ impl Upload {
         let full = std::mem::replace(&mut self.buffered, rest);
         let loan = self.loan.take().map(|loan| loan.bytes);
         let buffer = self.shared.buffers.share(full, loan);
-        self.is_fast = length == BUFFER;
+        self.has_filled_largest_buffer = length == BUFFER;
         if self.staging != Staging::InFile {
             self.staged.push(buffer.clone());
             self.staged_until

@@ -57,6 +57,7 @@ impl Login {
         earlier: &[Self],
     ) -> Result<Option<Self>, SiteError> {
         let Some(check) = &settings.check else {
+            // An origin without a `check` is no login server.
             refuse_login_only_settings(settings)?;
             return Ok(None);
         };
@@ -126,7 +127,7 @@ impl Login {
     }
 }
 
-/// Fails if an origin without a `check` has a setting that needs one.
+/// Fails if `settings` has any of the settings that only a login server may have.
 fn refuse_login_only_settings(settings: &OriginSettings) -> Result<(), SiteError> {
     for (setting, values) in [
         ("own_paths", &settings.own_paths),

@@ -64,8 +64,8 @@ pub struct NewKeys {
     pub node: [u8; 32],
     /// See [`Options::folder_keys`].
     pub folder: FolderKeys,
-    /// See [`Options::sets_keys_aside`].
-    pub sets_aside: Option<PathBuf>,
+    /// See [`Options::set_aside_keys_in`].
+    pub set_aside_keys_in: Option<PathBuf>,
 }
 
 impl From<[u8; 32]> for NewKeys {
@@ -74,7 +74,7 @@ impl From<[u8; 32]> for NewKeys {
         Self {
             node,
             folder: FolderKeys::default(),
-            sets_aside: None,
+            set_aside_keys_in: None,
         }
     }
 }
@@ -189,7 +189,7 @@ impl Restoration {
         let options = Options {
             cache_bytes: CACHE,
             folder_keys: keys.folder,
-            sets_keys_aside: keys.sets_aside,
+            set_aside_keys_in: keys.set_aside_keys_in,
             ..Options::small(cluster, fresh_key)
         };
         let (shared, _requests, committer) = opening::open(dir, options, Faults::default())?;
@@ -512,7 +512,7 @@ fn copy_to_any_disk(
             return Ok(None);
         };
         // The bytes are written already, but do not count against the disk's limit yet.
-        writer.data.grow(shared.usage_of(disk), block.size, 0)?;
+        writer.data.reserve(shared.usage_of(disk), block.size, 0)?;
         // No deletion is under way, because the restoration makes all commits itself.
         writer.seal(block.hash, block.size, &nodes)?;
         Ok(Some(writer.row(shared, block.hash, block.size)))

@@ -182,7 +182,7 @@ impl FileReader {
     }
 
     fn has_tree(&self) -> bool {
-        self.received_tree.is_some() || tree::is_stored(self.size)
+        self.received_tree.is_some() || tree::is_stored_for_size(self.size)
     }
 
     /// Returns a reader of the Merkle tree of the block in `file`. The tree of a block that is

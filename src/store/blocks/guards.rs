@@ -80,7 +80,7 @@ pub(crate) struct Guards {
 impl Guards {
     /// Keeps the bytes of a guarded block in memory until a record refers to them. If too many
     /// blocks or bytes are waiting already, returns the bytes as the error.
-    pub(crate) fn await_record(&self, hash: ContentHash, bytes: Bytes) -> Result<(), Bytes> {
+    pub(crate) fn keep_for_record(&self, hash: ContentHash, bytes: Bytes) -> Result<(), Bytes> {
         let mut state = self.state.lock();
         let has_room = state.waiting.len() < MOST_WAITING
             && state.waiting_bytes + bytes.len() <= WAITING_BYTES;
@@ -411,14 +411,14 @@ mod tests {
                 BlockGuard::new(&fixture.store.shared, hash(n)),
             ]);
             assert_eq!(
-                guards.await_record(hash(n), Bytes::from_static(b"x")),
+                guards.keep_for_record(hash(n), Bytes::from_static(b"x")),
                 Ok(())
             );
         }
         let last = BlockGuard::new(&fixture.store.shared, hash(MOST_WAITING));
         assert!(
             guards
-                .await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
+                .keep_for_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
                 .is_err(),
             "there is no room"
         );
@@ -426,14 +426,14 @@ mod tests {
         drop(one);
         assert!(
             guards
-                .await_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
+                .keep_for_record(hash(MOST_WAITING), Bytes::from_static(b"y"))
                 .is_err(),
             "it is pinned still"
         );
         drop(other);
         assert_eq!(guards.take_waiting(hash(0)), None);
         assert_eq!(
-            guards.await_record(hash(MOST_WAITING), Bytes::from_static(b"y")),
+            guards.keep_for_record(hash(MOST_WAITING), Bytes::from_static(b"y")),
             Ok(())
         );
         assert_eq!(guards.take_waiting(hash(1)).as_deref(), Some(&b"x"[..]));
@@ -444,19 +444,19 @@ mod tests {
             .map(|n| BlockGuard::new(&fixture.store.shared, hash(n)))
             .collect();
         assert!(
-            guards.await_record(hash(0), bytes.clone()).is_ok()
-                && guards.await_record(hash(1), bytes).is_ok()
+            guards.keep_for_record(hash(0), bytes.clone()).is_ok()
+                && guards.keep_for_record(hash(1), bytes).is_ok()
         );
         assert!(
             guards
-                .await_record(hash(2), Bytes::from_static(b"x"))
+                .keep_for_record(hash(2), Bytes::from_static(b"x"))
                 .is_err(),
             "they are bytes enough"
         );
         assert!(guards.take_waiting(hash(0)).is_some());
         for _ in 0..2 {
             assert_eq!(
-                guards.await_record(hash(2), Bytes::from_static(b"x")),
+                guards.keep_for_record(hash(2), Bytes::from_static(b"x")),
                 Ok(()),
                 "the same bytes count once"
             );

@@ -174,23 +174,18 @@ pub(crate) fn adopt_file(
 
     let suspect = reading(|| shared.view()?.suspect(hash)).map_err(io::Error::other)?;
     let stated_size = reading(|| shared.view()?.size_of_missing(hash)).map_err(io::Error::other)?;
-    let expected_size = suspect.map(|suspect| suspect.size).or(stated_size);
+    let suspect_size = suspect.map(|suspect| suspect.size);
     let shard = reading(|| shared.view()?.shard_in_file(hash)).map_err(io::Error::other)?;
     let shard_size = shard.and_then(|(striping, _)| striping.shard_size());
-    // Collect the sizes that the block may have, because no single source is certain. The length of
-    // the file gives a wrong size if the tree is cut off, and a suspect's size may come from such a
-    // length. So the sizes that a record and a shard's row state are tried too.
+    // The length of the file gives a wrong size if the tree is cut off, and a suspect's size may
+    // come from such a length. So the sizes that a record and a shard's row state are tried too.
     let candidates = [
-        expected_size,
+        suspect_size,
         stated_size,
         shard_size,
         tree::size_in_file(length),
     ];
-    let mut sizes = Vec::from_iter(candidates.into_iter().flatten());
-    // A smaller block has no file, and a larger one does not fit into this file.
-    sizes.retain(|size| (INLINE_MAX as u64 + 1..=length).contains(size));
-    sizes.sort_unstable();
-    sizes.dedup();
+    let sizes = possible_sizes(&candidates, length);
 
     // A further disk has too many files to hash them all when it returns. There the right length
     // suffices, unless the file has failed a read or a check before.
@@ -199,6 +194,7 @@ pub(crate) fn adopt_file(
         suspect.cause == SuspectCause::Offline && suspect.location.disk == disk.id
     });
     let may_skip_hashing = disk.is_further() && has_never_failed;
+    let expected_size = suspect_size.or(stated_size);
     let has_right_length =
         |size: u64| expected_size == Some(size) && tree::file_length(size) == length;
     let size = match sizes[..] {
@@ -209,6 +205,16 @@ pub(crate) fn adopt_file(
     let row = BlockRow::of_file(shared, hash, size, shared.disks.locate(disk));
     let is_cache = suspect.is_some_and(|suspect| suspect.is_cache);
     Ok(Some(BlockRow { is_cache, ..row }))
+}
+
+/// Returns the distinct `candidates` that can be the size of a block in a file of `length` bytes.
+fn possible_sizes(candidates: &[Option<u64>], length: u64) -> Vec<u64> {
+    let mut sizes = Vec::from_iter(candidates.iter().flatten().copied());
+    // A smaller block has no file, and a larger one does not fit into this file.
+    sizes.retain(|size| (INLINE_MAX as u64 + 1..=length).contains(size));
+    sizes.sort_unstable();
+    sizes.dedup();
+    sizes
 }
 
 /// Finds the one of `sizes` at which the bytes of `file` match `hash`, and returns it. Also
@@ -229,7 +235,7 @@ fn verify_and_sync(
         }
 
         let has_right_length = file.length()? == tree::file_length(size);
-        let lacks_tree = tree::is_stored(size) && !has_tree(file, size, &nodes);
+        let lacks_tree = tree::is_stored_for_size(size) && !has_tree(file, size, &nodes);
         if lacks_tree || !has_right_length {
             // Opening the file for repair gives it the right length.
             let writable = disk.open_for_repair(hash, size)?;

@@ -39,13 +39,13 @@ pub(crate) const TREE_NODE: usize = 64;
 pub(crate) const TREELESS_MAX: usize = 1 << 20;
 
 /// Returns whether the file of a block of `size` bytes has the block's tree.
-pub(crate) fn is_stored(size: u64) -> bool {
+pub(crate) fn is_stored_for_size(size: u64) -> bool {
     size > TREELESS_MAX as u64
 }
 
 /// Returns the length of the file of a block of `size` bytes.
 pub(crate) fn file_length(size: u64) -> u64 {
-    if !is_stored(size) {
+    if !is_stored_for_size(size) {
         return size;
     }
     // A binary tree has one inner node fewer than it has leaves.
@@ -56,8 +56,8 @@ pub(crate) fn file_length(size: u64) -> u64 {
 /// Returns the size of the block in a file of `length` bytes, or `None` if no block has such a
 /// file.
 pub(crate) fn size_in_file(length: u64) -> Option<u64> {
-    // A file this short has no tree.
-    if !is_stored(length) {
+    // A file of at most `TREELESS_MAX` bytes has no tree, and so is as long as its block.
+    if !is_stored_for_size(length) {
         return Some(length);
     }
     // Each group but the last is whole, and adds one node to the tree.
@@ -556,7 +556,10 @@ mod tests {
                 let length = file_length(size);
                 assert_eq!(size_in_file(length), Some(size));
                 let tree = BaoTree::new(size, BAO_GROUP).outboard_size();
-                assert_eq!(length - size, if is_stored(size) { tree } else { 0 });
+                assert_eq!(
+                    length - size,
+                    if is_stored_for_size(size) { tree } else { 0 }
+                );
                 for impossible in length + 1..file_length(size + 1) {
                     assert_eq!(size_in_file(impossible), None);
                 }

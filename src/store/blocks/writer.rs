@@ -81,7 +81,7 @@ impl BlockWriter {
     /// tree, and durably gives the file its final name. No deletion of the block may be under way.
     /// Blocks the thread.
     pub(crate) fn seal(&self, hash: ContentHash, size: u64, nodes: &Bytes) -> io::Result<()> {
-        if tree::is_stored(size) {
+        if tree::is_stored_for_size(size) {
             self.data.file.write(size, nodes)?;
         }
         self.data.disk().place(hash, &self.data)

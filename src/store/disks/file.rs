@@ -128,7 +128,7 @@ impl DiskFile {
 
     /// Reads `length` bytes at `offset` even if the disk is offline, with a timeout. A disk that
     /// was unmounted, or that hangs only in writes, can still supply them.
-    pub(crate) fn rescue(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    pub(crate) fn read_even_if_offline(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let this = self.clone();
         threads::run_with_timeout(move || {
             // A direct write that hangs has left the file in direct mode.
@@ -211,7 +211,7 @@ impl TempFile {
 
     /// Reserves room on a further disk for the file to grow to `length` bytes, of which
     /// `next_write` are about to be written. Fails with [`io::ErrorKind::StorageFull`].
-    pub(crate) fn grow(&self, usage: DiskUsage, length: u64, next_write: u64) -> io::Result<()> {
+    pub(crate) fn reserve(&self, usage: DiskUsage, length: u64, next_write: u64) -> io::Result<()> {
         let reserved = self.unlisted.bytes.load(Ordering::Relaxed);
         let more = length.saturating_sub(reserved);
         self.disk().admit(usage, more, next_write)?;

@@ -88,9 +88,9 @@ pub(crate) fn decode(keys: &FolderKeys, name: &str, stored: &[u8]) -> Result<Vec
 }
 
 impl View {
-    /// Reads and decrypts one of the [`SECRET_VALUES`], or returns `None` if it is absent. Fails if
-    /// its key is missing. With [`Options::sets_keys_aside`], such a value counts as absent
-    /// instead.
+    /// Reads and decrypts one of the [`SECRET_VALUES`], or returns `None` if it is absent. A value
+    /// that is encrypted with an unknown key is an error, but counts as absent if
+    /// [`Options::set_aside_keys_in`] names a folder.
     pub(crate) fn secret_value(
         &self,
         options: &Options,
@@ -100,7 +100,7 @@ impl View {
             return Ok(None);
         };
         let keys = &options.folder_keys;
-        if options.sets_keys_aside.is_some() && missing_key(keys, row.value()).is_some() {
+        if options.set_aside_keys_in.is_some() && missing_key(keys, row.value()).is_some() {
             return Ok(None);
         }
         decode(keys, name, row.value()).map(Some)
@@ -126,26 +126,27 @@ fn missing_key(keys: &FolderKeys, stored: &[u8]) -> Option<DataKeyId> {
     FolderKeys::key_of(stored).filter(|id| !keys.contains(*id))
 }
 
-/// Fails with [`OpenError::WrongSecret`] if `encryption.json` in `dir` names a key that the
-/// `options` lack, unless they set such keys aside or the folder has no store yet. Writes nothing.
+/// Checks that the `options` have the key that `encryption.json` in `dir` names, and otherwise
+/// fails with [`OpenError::WrongSecret`]. Writes nothing.
 pub(crate) fn check_file(dir: &Path, options: &Options) -> Result<(), OpenError> {
     let Some(folder) = EncryptedFolder::read(dir) else {
         return Ok(());
     };
     let has_key = options.folder_keys.contains(folder.key);
-    if has_key || options.sets_keys_aside.is_some() || Store::is_new(dir) {
+    // The key is not needed if its values will be set aside, or if there is no store yet.
+    if has_key || options.set_aside_keys_in.is_some() || Store::is_new(dir) {
         return Ok(());
     }
     Err(folder.refusal(dir))
 }
 
-/// Looks for [`SECRET_VALUES`] that are encrypted with a key that the `options` lack. If
-/// [`Options::sets_keys_aside`] names a folder, copies each such value to a file there. Otherwise
-/// returns the error with which the opening must fail.
+/// Handles the [`SECRET_VALUES`] that are encrypted with a key that the `options` lack. Copies them
+/// to the folder [`Options::set_aside_keys_in`] if there is one. Otherwise returns the error with
+/// which the opening must fail.
 ///
-/// That error names the node. So a store without credentials passes here, and fails when the value
-/// is read.
-pub(crate) fn check_values(
+/// That error needs the node's id from its credentials. A store without credentials gets no error
+/// here, and fails later, when the value is read.
+pub(crate) fn set_aside_or_refuse(
     dir: &Path,
     view: &View,
     options: &Options,
@@ -157,7 +158,7 @@ pub(crate) fn check_values(
         let Some(key) = missing_key(&options.folder_keys, row.value()) else {
             continue;
         };
-        if let Some(aside) = &options.sets_keys_aside {
+        if let Some(aside) = &options.set_aside_keys_in {
             save(aside.join(name), row.value())?;
         } else if let Some(credentials) = view.meta(tables::CREDENTIALS)? {
             return Ok(Some(EncryptedFolder::new(key, &credentials).refusal(dir)));

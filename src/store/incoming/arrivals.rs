@@ -72,7 +72,9 @@ impl Arrival {
         if disk.is_further() {
             // Reserve the whole block on that disk, although nothing is written yet.
             let next_write = 0;
-            writer.data.grow(shared.usage_of(disk), size, next_write)?;
+            writer
+                .data
+                .reserve(shared.usage_of(disk), size, next_write)?;
         } else {
             shared.require_room(size)?;
         }
@@ -153,7 +155,7 @@ impl Arrivals {
     }
 
     /// Returns how many bytes of the block earlier transfers have put into the data folder.
-    pub(crate) fn allocated(&self, hash: ContentHash) -> u64 {
+    pub(crate) fn received_into_folder(&self, hash: ContentHash) -> u64 {
         match self.known.lock().get(&hash) {
             Some(arrival) if !arrival.disk().is_further() => arrival.state().progress.received(),
             Some(_) | None => 0,

@@ -119,7 +119,7 @@ impl RemoteObject {
     /// Returns the unverified nodes of the block's Merkle tree. The result is empty if the block is
     /// too short to have a tree. Fails like [`Self::read`].
     pub(crate) async fn tree(&self) -> io::Result<Excerpt> {
-        if !tree::is_stored(self.size) {
+        if !tree::is_stored_for_size(self.size) {
             return Ok(Excerpt::default());
         }
         let fetch = || self.fetch(self.size..tree::file_length(self.size));

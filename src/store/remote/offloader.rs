@@ -230,8 +230,8 @@ impl Offloader {
         let size = reader.size();
         let mut file = Appender::start(&self.store.shared, size, Bytes::new());
         for offset in (0..size).step_by(STEP) {
-            // Extending the booking by 0 bytes only waits until excess cache is evicted. Without
-            // --space, the excess arises step by step, as the download fills the disk.
+            // This reserves nothing, but evicts cache if room is short. Without --space, room gets
+            // short only as the download fills the disk, so each step checks again.
             booking.extend(0).await?;
             let range = offset..size.min(offset + STEP as u64);
             file.append(read_verified(reader.clone(), range).await?)

@@ -151,7 +151,7 @@ impl Shared {
             return self.reserve_room(written);
         }
         // A further disk keeps its own account, so nothing is reserved in the data folder.
-        file.grow(self.usage_of(file.disk()), length, written)?;
+        file.reserve(self.usage_of(file.disk()), length, written)?;
         Ok(Reservation {
             reserved_bytes: &self.reserved_bytes,
             bytes: 0,

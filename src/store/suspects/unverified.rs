@@ -59,13 +59,13 @@ struct StoredPiece {
 /// The bytes of a piece, once they are open.
 #[derive(Clone)]
 enum OpenPiece {
-    Local(Tolerant),
+    Local(TolerantBytes),
     Object(Arc<RemoteObject>),
 }
 
 /// Stored bytes that read as zeros wherever the disk has none, or fails.
 #[derive(Clone)]
-enum Tolerant {
+enum TolerantBytes {
     Memory(Bytes),
     File(DiskFile),
     /// The Merkle tree at the end of a file.
@@ -168,7 +168,7 @@ impl StoredPiece {
             let bytes =
                 reading(|| tables::inline::get(&shared.view()?, hash)).map_err(io::Error::other)?;
             let bytes = bytes.ok_or(io::ErrorKind::NotFound)?;
-            return Ok(OpenPiece::Local(Tolerant::Memory(bytes)));
+            return Ok(OpenPiece::Local(TolerantBytes::Memory(bytes)));
         }
         if let Some(serial) = self.object {
             let object = shared
@@ -183,7 +183,7 @@ impl StoredPiece {
         let file = disk
             .open(disk.block(hash))?
             .ok_or(io::ErrorKind::NotFound)?;
-        Ok(OpenPiece::Local(Tolerant::File(file)))
+        Ok(OpenPiece::Local(TolerantBytes::File(file)))
     }
 
     /// Returns the Bao encoding of a range of a whole copy, whose bytes are `piece`, even if it
@@ -222,7 +222,7 @@ impl StoredPiece {
             Err(error) => matches!(error, EncodeError::ParentHashMismatch(_)),
         };
         if is_tree_wrong && let Some(computed) = self.computed_tree(shared, piece).await? {
-            outboard = Tolerant::Memory(computed);
+            outboard = TolerantBytes::Memory(computed);
         }
 
         // Encode the range again, this time without verifying it.
@@ -275,17 +275,17 @@ impl StoredPiece {
 
 impl OpenPiece {
     /// Returns the stored Merkle tree of a whole copy of `size` bytes.
-    async fn tree(&self, size: u64) -> io::Result<Tolerant> {
+    async fn tree(&self, size: u64) -> io::Result<TolerantBytes> {
         match self {
             Self::Local(data) => {
                 let file = data.clone();
-                Ok(Tolerant::Tree(Arc::new(Trailer { file, size })))
+                Ok(TolerantBytes::Tree(Arc::new(Trailer { file, size })))
             }
             Self::Object(object) => match object.tree().await {
-                Ok(tree) => Ok(Tolerant::Memory(tree.bytes)),
+                Ok(tree) => Ok(TolerantBytes::Memory(tree.bytes)),
                 // A tree that is cut off reads as zeros. The bytes before it may be intact.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    Ok(Tolerant::Memory(Bytes::new()))
+                    Ok(TolerantBytes::Memory(Bytes::new()))
                 }
                 Err(error) => Err(error),
             },
@@ -293,10 +293,10 @@ impl OpenPiece {
     }
 
     /// Returns a source from which blocking work can read `range`.
-    async fn load(&self, range: Range<u64>) -> io::Result<Tolerant> {
+    async fn load(&self, range: Range<u64>) -> io::Result<TolerantBytes> {
         match self {
             Self::Local(data) => Ok(data.clone()),
-            Self::Object(object) => Ok(Tolerant::Fetched(Arc::new(object.read(range).await?))),
+            Self::Object(object) => Ok(TolerantBytes::Fetched(Arc::new(object.read(range).await?))),
         }
     }
 
@@ -312,7 +312,7 @@ impl OpenPiece {
     }
 }
 
-impl ReadAt for Tolerant {
+impl ReadAt for TolerantBytes {
     /// Reads some bytes. If the page at `position` is absent or unreadable, returns zeros up to the
     /// end of that page.
     fn read_at(&self, position: u64, buffer: &mut [u8]) -> io::Result<usize> {
@@ -336,7 +336,7 @@ impl ReadAt for Tolerant {
     }
 }
 
-impl Size for Tolerant {
+impl Size for TolerantBytes {
     fn size(&self) -> io::Result<Option<u64>> {
         Ok(None)
     }
@@ -370,7 +370,7 @@ mod tests {
             location: Location::default(),
             object: None,
         };
-        let piece = OpenPiece::Local(Tolerant::Memory(bytes));
+        let piece = OpenPiece::Local(TolerantBytes::Memory(bytes));
         assert!(
             stored
                 .computed_tree(shared, &piece)

@@ -43,7 +43,7 @@ struct KnownEmptying {
 
 impl KnownEmptyings {
     /// Reads the known emptyings of a store that has just been opened. Also schedules a sweep for
-    /// them, because a crash may have cut the last one short.
+    /// them, because a crash may have cut the last sweep short.
     pub(super) fn load(view: &View) -> Result<Self, Error> {
         let known = Self::default();
         *known.list.write() = view.meta(tables::EMPTYINGS)?.unwrap_or_default();
@@ -57,11 +57,10 @@ impl KnownEmptyings {
             // While the time of learning is unknown, it counts as 0, which covers the fewest
             // entries.
             let learned = known.learned.unwrap_or_default();
-            // The entry was here before the node learned of the emptying, or its dates show that it
-            // may have been in the trash when the emptying was ordered.
-            let precedes_emptying =
-                serial < known.serial || known.emptying.may_postdate(entry, learned);
-            precedes_emptying
+            let was_here_when_learned = serial < known.serial;
+            // A node that was away adds entries late, so their dates count too.
+            let may_predate_emptying = known.emptying.may_postdate(entry, learned);
+            (was_here_when_learned || may_predate_emptying)
                 && known.owners.contains(&entry.blob.owner())
                 && known.emptying.path.contains(&entry.name())
         })
@@ -137,7 +136,12 @@ impl Store {
         let queues = std::mem::take(&mut *unswept.lock());
         let mut result = Ok(());
         for (queue, first) in queues {
-            let first_held = self.shared.trash.holds.lock().backup_since(queue.owner);
+            let first_held = self
+                .shared
+                .trash
+                .holds
+                .lock()
+                .first_serial_for_backup(queue.owner);
             let end = first_held.unwrap_or(u64::MAX);
             let resume_at = match self.sweep_queue(queue, first, end).await {
                 // Without a backup, this is `None`, and the queue is finished.

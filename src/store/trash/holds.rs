@@ -52,7 +52,7 @@ impl Holds {
     }
 
     /// Returns the number of the first entry of `owner` that a backup may need, if one is running.
-    pub(crate) fn backup_since(&self, owner: Option<OwnerId>) -> Option<u64> {
+    pub(crate) fn first_serial_for_backup(&self, owner: Option<OwnerId>) -> Option<u64> {
         let backups = self
             .of_owner(owner)
             .filter(|active| active.hold == TrashHold::Backup);

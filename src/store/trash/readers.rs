@@ -37,6 +37,15 @@ impl Readers {
         blocks.any(|block| self.blocks.contains_key(&block.hash))
     }
 
+    /// Notes a request at `clock`, and counts its block as being read. At most [`MAX_BLOCKS`]
+    /// blocks count.
+    fn note_read(&mut self, hash: ContentHash, clock: u64) {
+        self.last_request = Some(clock);
+        if self.blocks.len() < MAX_BLOCKS || self.blocks.contains_key(&hash) {
+            self.blocks.insert(hash, clock);
+        }
+    }
+
     /// Forgets the requests that are older than [`GRACE`].
     pub(super) fn expire(&mut self, clock: u64) {
         self.blocks.retain(|_, asked| clock <= *asked + GRACE);
@@ -52,19 +61,15 @@ impl Store {
         shared.trash.readers.lock().last_request = Some(shared.trash.clock());
         let has_trash = !shared.usage.lock().trash.is_empty();
         if has_trash && reading(|| shared.view()?.is_in_trash(hash)) == Ok(true) {
-            self.on_announced_read(hash);
+            let clock = shared.trash.clock();
+            shared.trash.readers.lock().note_read(hash, clock);
         }
     }
 
     /// Notes that a peer is going to ask for a block. The block stays for that even if its version
-    /// is overwritten, unless the node needs the room. If too many blocks are being read, no
-    /// further one is noted.
+    /// is overwritten, unless the node needs the room or too many blocks are being read.
     pub fn on_announced_read(&self, hash: ContentHash) {
         let clock = self.shared.trash.clock();
-        let mut readers = self.shared.trash.readers.lock();
-        readers.last_request = Some(clock);
-        if readers.blocks.len() < MAX_BLOCKS || readers.blocks.contains_key(&hash) {
-            readers.blocks.insert(hash, clock);
-        }
+        self.shared.trash.readers.lock().note_read(hash, clock);
     }
 }

@@ -43,7 +43,7 @@ impl Shared {
         let mut cursors = self.trash.cursors.lock().await;
         // The first pass spares held entries. The second takes them too, but only as many as
         // ordinary writes need.
-        for need in [Need::Margin, Need::Writes] {
+        for need in [Need::Margin, Need::OrdinaryWrites] {
             for place in self.shortages(need).into_keys() {
                 self.relieve_shortage(need, place, cursors.entry((need, place)).or_default())
                     .await?;
@@ -72,7 +72,7 @@ impl Shared {
         while let Some(&bytes) = self.shortages(need).get(&place) {
             let mut next = cursor.next.clone();
             let search = self.run_reading(move |shared| {
-                let keys = shared.entries_in_the_way(need, place, bytes, &mut next)?;
+                let keys = shared.choose_next_entries(need, place, bytes, &mut next)?;
                 Ok((keys, next))
             });
             let (keys, advanced) = search.await?;
@@ -82,13 +82,9 @@ impl Shared {
                 continue;
             }
 
-            // The search has reached the end. If a write is about to fail, and not just a margin is
-            // short, it begins once more with the oldest entries.
-            if has_restarted {
-                break;
-            }
-            let is_only_margin_short = self.shortages(Need::Restores).is_empty();
-            if is_only_margin_short {
+            // The search has reached the end. It may start over once per call, but that is worth
+            // the time only if a write is about to fail.
+            if has_restarted || self.shortages(Need::AllWrites).is_empty() {
                 break;
             }
             has_restarted = true;
@@ -97,10 +93,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Chooses at most [`AT_ONCE`] entries whose removal frees about so many `bytes` at `place`.
+    /// Chooses at most [`AT_ONCE`] entries whose removal frees about `bytes` bytes at `place`.
     /// `next` has the number of the first entry to consider in each queue, and is advanced past the
     /// entries that were considered.
-    fn entries_in_the_way(
+    fn choose_next_entries(
         &self,
         need: Need,
         place: Place,
@@ -125,11 +121,7 @@ impl Shared {
             && let Some((_, (row, mut rest))) = heads.pop_first()
         {
             next.insert(row.queue(), row.serial + 1);
-            // A hold spares its entries, unless an ordinary write would fail. An entry whose
-            // successor has not arrived is always spared, because it may be all that is left of its
-            // file.
-            let is_held = need != Need::Writes && self.trash.holds.lock().covers(&row);
-            if !is_held && !view.awaits_successor(&self.hasher, &row.entry)? {
+            if !self.is_spared(&view, &row, need)? {
                 let freed = self.freed_by(&view, &row, place)?;
                 if freed > 0 {
                     bytes = bytes.saturating_sub(freed);
@@ -143,12 +135,22 @@ impl Shared {
         Ok(keys)
     }
 
+    /// Returns whether an entry stays, even though room for `need` is short.
+    fn is_spared(&self, view: &View, row: &EntryRow, need: Need) -> Result<bool, Error> {
+        let overrides_holds = need == Need::OrdinaryWrites;
+        if !overrides_holds && self.trash.holds.lock().covers(row) {
+            return Ok(true);
+        }
+        // Until its successor has arrived, an entry may be all that is left of its file.
+        view.awaits_successor(&self.hasher, &row.entry)
+    }
+
     /// Returns how many bytes at `place` the removal of an entry frees, once the other entries with
     /// the same blocks are gone too.
     pub(super) fn freed_by(&self, view: &View, row: &EntryRow, place: Place) -> Result<u64, Error> {
         // The entry's own rows are in the database, and so in the data folder.
         let mut freed = if place == Place::Folder {
-            row.metadata
+            row.metadata_size
         } else {
             0
         };

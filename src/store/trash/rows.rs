@@ -33,7 +33,7 @@ pub(crate) struct EntryRow {
     /// The node's running time at which the entry expires, in seconds.
     pub(crate) expires: u64,
     /// About how many bytes the entry takes in the database.
-    pub(crate) metadata: u64,
+    pub(crate) metadata_size: u64,
     /// See [`View::weight_of`].
     pub(crate) weight: u64,
 }
@@ -73,7 +73,7 @@ impl EntryRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let entry = &self.entry;
         let mut bytes = vec![self.is_listed.into()];
-        for number in [self.serial, self.expires, self.metadata, self.weight] {
+        for number in [self.serial, self.expires, self.metadata_size, self.weight] {
             write_number(&mut bytes, number);
         }
         bytes.extend(entry.blob.0.as_bytes());
@@ -91,11 +91,12 @@ impl EntryRow {
             is_listed: reader.boolean()?,
             serial: reader.number()?,
             expires: reader.number()?,
-            metadata: reader.number()?,
+            metadata_size: reader.number()?,
             weight: reader.number()?,
             entry: TrashEntry {
                 blob: BlobId(Uuid::from_bytes(reader.array()?)),
                 was_public: reader.boolean()?,
+                // 0 stands for `None`, and any other number is the time plus 1.
                 removed: reader.number()?.checked_sub(1).map(WallTime),
                 version: reader.version()?,
             },
@@ -212,7 +213,7 @@ impl View {
                     if bytes >= PAGE_BYTES {
                         return Ok((entries, Some(row.entry.name())));
                     }
-                    bytes += row.metadata;
+                    bytes += row.metadata_size;
                     entries.push(row);
                 }
             }
@@ -249,13 +250,13 @@ impl View {
         Ok(false)
     }
 
-    /// Returns the *weight* of a version: `metadata`, which is the size of its entry, plus the
-    /// sizes of those of its blocks that are not in the trash yet.
+    /// Returns the *weight* of a version: the `metadata_size` of its entry, plus the sizes of the
+    /// blocks that are not in the trash yet.
     ///
     /// The weight does not depend on which pieces this node stores. So all nodes that remove
     /// entries by weight keep about the same ones.
-    pub(crate) fn weight_of(&self, version: &Version, metadata: u64) -> Result<u64, Error> {
-        let mut weight = metadata;
+    pub(crate) fn weight_of(&self, version: &Version, metadata_size: u64) -> Result<u64, Error> {
+        let mut weight = metadata_size;
         for Block { hash, size } in BTreeSet::from_iter(version.content.blocks()) {
             if !self.is_in_trash(hash)? {
                 weight += size;

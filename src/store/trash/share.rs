@@ -35,7 +35,8 @@ const CREDIT_FACTOR: u64 = 2;
 pub(crate) struct Credits {
     /// The share in bytes without its margin, as last measured.
     share: AtomicU64,
-    weights: Mutex<BTreeMap<Option<OwnerId>, u64>>,
+    /// The weight of the entries that each owner's credit pays for.
+    by_owner: Mutex<BTreeMap<Option<OwnerId>, u64>>,
     /// Wakes the background job.
     pub(super) earned: Notify,
 }
@@ -45,7 +46,7 @@ impl Default for Credits {
         Self {
             // Nothing exceeds the share until it has been measured.
             share: u64::MAX.into(),
-            weights: Mutex::default(),
+            by_owner: Mutex::default(),
             earned: Notify::new(),
         }
     }
@@ -59,9 +60,8 @@ impl Credits {
             .saturating_sub(self.share.load(Ordering::Relaxed))
     }
 
-    /// Returns how many bytes `queue` should give up. For a hidden queue, that is all by which the
-    /// trash exceeds its share. A listed queue gives up at most what it has above an equal part of
-    /// the share.
+    /// Returns how many bytes `queue` should give up. A hidden queue gives up the whole excess of
+    /// the trash. So does a listed queue, but it may keep its owner's equal part of the share.
     fn excess_of(&self, usage: &TrashUsage, queue: TrashQueue) -> u64 {
         if !queue.is_listed {
             return self.excess(usage);
@@ -88,7 +88,7 @@ impl Credits {
     /// Credits each owner for the weight that it has `uploaded` in a commit, and wakes the
     /// background job if there are entries to remove. `usage` is the usage after that commit.
     pub(crate) fn earn(&self, uploaded: &BTreeMap<Option<OwnerId>, u64>, usage: &TrashUsage) {
-        let mut credits = self.weights.lock();
+        let mut credits = self.by_owner.lock();
         for (&owner, weight) in uploaded {
             let credit = credits.entry(owner).or_default();
             *credit = credit.saturating_add(weight.saturating_mul(CREDIT_FACTOR));
@@ -104,7 +104,7 @@ impl Credits {
 
     /// Takes `weight` from the credit of `owner`. Returns false if that credit is too small.
     fn spend(&self, owner: Option<OwnerId>, weight: u64) -> bool {
-        match self.weights.lock().get_mut(&owner) {
+        match self.by_owner.lock().get_mut(&owner) {
             Some(credit) if *credit >= weight => {
                 *credit -= weight;
                 true
@@ -115,7 +115,7 @@ impl Credits {
 }
 
 impl Shared {
-    /// Recomputes the trash's share of the node's present space, and stores it less its margin.
+    /// Recomputes the size above which entries are removed: the trash's share minus a margin.
     pub(super) fn measure_share(&self) {
         let share = self.local_space() / SHARE_DIVISOR;
         let margin = MARGIN.min(share / 3);
@@ -129,34 +129,46 @@ impl Shared {
         // Queues sort by `is_listed`, so this puts the hidden ones first.
         queues.sort_unstable();
         for (queue, _) in queues {
-            // An owner with a hold loses no entries. A hold may also begin between two batches.
-            while !self.trash.holds.lock().has_any(queue.owner) {
-                let excess = self
-                    .trash
-                    .credits
-                    .excess_of(&self.usage.lock().trash, queue);
-                if excess == 0 {
-                    break;
-                }
-                let search = self.run_reading(move |shared| shared.surplus_entries(queue, excess));
-                let keys = search.await?;
-                // A short batch means that the excess, the credit or the queue has run out.
-                let is_last_batch = keys.len() < AT_ONCE;
-                if !keys.is_empty() {
-                    self.remove_entries(keys).await?;
-                }
-                if is_last_batch {
-                    break;
-                }
-            }
+            self.shrink_queue(queue).await?;
         }
         Ok(())
     }
 
-    /// Chooses the oldest entries of `queue` that together free `excess` bytes, but at most
-    /// [`AT_ONCE`]. Skips those that are still needed. For a listed queue, spends the owner's
-    /// credit on each entry, and stops when that runs out.
-    fn surplus_entries(&self, queue: TrashQueue, mut excess: u64) -> Result<Vec<EntryKey>, Error> {
+    /// Removes the oldest entries of `queue` in batches, until its excess, its owner's credit or
+    /// its removable entries run out.
+    async fn shrink_queue(self: &Arc<Self>, queue: TrashQueue) -> Result<(), StoreError> {
+        loop {
+            // A hold spares all entries of its owner, and may begin between two batches.
+            if self.trash.holds.lock().has_any(queue.owner) {
+                return Ok(());
+            }
+            let credits = &self.trash.credits;
+            let excess = credits.excess_of(&self.usage.lock().trash, queue);
+            if excess == 0 {
+                return Ok(());
+            }
+
+            let search =
+                self.run_reading(move |shared| shared.spend_credit_on_entries(queue, excess));
+            let keys = search.await?;
+            let is_last_batch = keys.len() < AT_ONCE;
+            if !keys.is_empty() {
+                self.remove_entries(keys).await?;
+            }
+            if is_last_batch {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Spends the owner's credit on the oldest entries of `queue` that are no longer needed, and
+    /// returns their keys for removal. Hidden entries cost nothing. Stops when the entries free
+    /// `excess` bytes, when there are [`AT_ONCE`] of them, or when the credit runs out.
+    fn spend_credit_on_entries(
+        &self,
+        queue: TrashQueue,
+        mut excess: u64,
+    ) -> Result<Vec<EntryKey>, Error> {
         let view = self.view()?;
         let mut keys = Vec::new();
         let first_serial = 0;
@@ -169,10 +181,13 @@ impl Shared {
                 continue;
             }
             let credits = &self.trash.credits;
-            if queue.is_listed && !credits.spend(queue.owner, removal_cost(&view, &row)?) {
-                break;
+            if queue.is_listed {
+                let is_paid = credits.spend(queue.owner, removal_cost(&view, &row)?);
+                if !is_paid {
+                    break;
+                }
             }
-            let freed = row.metadata + self.freed_by(&view, &row, Place::Anywhere)?;
+            let freed = row.metadata_size + self.freed_by(&view, &row, Place::Anywhere)?;
             excess = excess.saturating_sub(freed);
             keys.push(row.key());
         }
@@ -184,7 +199,7 @@ impl Shared {
 /// Blocks that a live file has too, as after a move or a restore, are not freed, and so cost
 /// nothing.
 fn removal_cost(view: &View, row: &EntryRow) -> Result<u64, Error> {
-    let mut cost = row.metadata;
+    let mut cost = row.metadata_size;
     for block in row.entry.version.content.blocks() {
         let except = None;
         if !view.is_in_a_file(block.hash, except)? {

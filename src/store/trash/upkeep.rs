@@ -81,7 +81,7 @@ impl Store {
         loop {
             let search = self
                 .shared
-                .run_reading(move |shared| shared.expired_entries(start));
+                .run_reading(move |shared| shared.removable_expiry_keys(start));
             let expired = search.await?;
             let Some(last) = expired.last() else {
                 return Ok(());
@@ -103,7 +103,7 @@ fn entry_key(expiry: &[u8; 22]) -> EntryKey {
 impl Shared {
     /// Returns at most [`AT_ONCE`] keys in [`tables::TRASH_EXPIRIES`] from `start` on, whose
     /// entries have expired and are no longer needed.
-    fn expired_entries(&self, start: Bound<[u8; 22]>) -> Result<Vec<[u8; 22]>, Error> {
+    fn removable_expiry_keys(&self, start: Bound<[u8; 22]>) -> Result<Vec<[u8; 22]>, Error> {
         let mut expired = Vec::new();
         // If every owner has a hold, nothing can be removed. Returning early saves reading the many
         // expired entries that pile up during a long backup.
@@ -118,11 +118,11 @@ impl Shared {
         let view = self.view()?;
         // A key begins with the time of expiry, so this is the greatest one that has expired.
         let last = tables::join(&self.trash.clock().to_be_bytes(), &[u8::MAX; 14]);
-        for row in view.range(
+        for index_row in view.range(
             tables::TRASH_EXPIRIES,
             (start.as_ref(), Bound::Included(&last)),
         )? {
-            let (expiry, _) = row?;
+            let (expiry, _) = index_row?;
             if let Some(row) = view.entry(&entry_key(expiry.value()))?
                 && !self.is_still_needed(&view, &row)?
             {

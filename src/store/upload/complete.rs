@@ -121,7 +121,7 @@ impl Complete {
         let guard = BlockGuard::new(shared, hash).with(self.booking);
         // If too many small blocks are waiting already, the bytes come back as the error, and are
         // queued at once.
-        if let Err(bytes) = shared.guards.await_record(hash, bytes) {
+        if let Err(bytes) = shared.guards.keep_for_record(hash, bytes) {
             let row = BlockRow::small(shared, hash, bytes);
             let queueing = shared.queue.send(Request::Block(row, None));
             queueing.await.map_err(io::Error::other)?;

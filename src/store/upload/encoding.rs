@@ -130,8 +130,8 @@ fn split(
     for number in stripes {
         let mut stripe = striping.empty(number);
         // No group is hashed here, because `check` verifies the bytes in the finished shards.
-        let is_intact = |_offset, _group: &[u8]| true;
-        tree.append_encoding(&data, &stripe.range, is_intact, &mut stripe.encoded)?;
+        let skip_hashing = |_offset, _group: &[u8]| true;
+        tree.append_encoding(&data, &stripe.range, skip_hashing, &mut stripe.encoded)?;
         let needs_parity = true;
         units.push(striping.split(stripe, needs_parity)?);
     }

@@ -70,18 +70,19 @@ impl Staged {
     pub(super) fn new(complete: Complete) -> Self {
         let new = Arc::new(StagedBlock::new(complete));
         let mut blocks = new.shared.staged.0.lock();
-        let (listed, uploads) = blocks
+        let (current, uploads) = blocks
             .entry(new.block.hash)
             .or_insert_with(|| (Arc::clone(&new), 0));
         *uploads += 1;
-        // If an earlier upload has staged these bytes, `listed` is its block. That is useless if
-        // the store was reopened since, or has failed to store it. The new block then takes its
-        // place, for the earlier uploads too.
-        if listed.generation != new.generation || matches!(listed.stored.get(), Some(Err(_))) {
-            listed.has_ended.send_replace(true);
-            *listed = Arc::clone(&new);
+        // An earlier upload may have staged the same bytes. The new block replaces that upload's
+        // block if the store was reopened since, or has failed to store it.
+        let is_outdated = current.generation != new.generation;
+        let has_failed = matches!(current.stored.get(), Some(Err(_)));
+        if is_outdated || has_failed {
+            current.has_ended.send_replace(true);
+            *current = Arc::clone(&new);
         }
-        Self(Arc::clone(listed))
+        Self(Arc::clone(current))
     }
 
     /// Its hash and its size.
@@ -105,12 +106,12 @@ impl Drop for Staged {
     fn drop(&mut self) {
         let hash = self.0.block.hash;
         let mut blocks = self.0.shared.staged.0.lock();
-        let Some((listed, uploads)) = blocks.get_mut(&hash) else {
+        let Some((current, uploads)) = blocks.get_mut(&hash) else {
             return;
         };
         *uploads -= 1;
         if *uploads == 0 {
-            listed.has_ended.send_replace(true);
+            current.has_ended.send_replace(true);
             let removed = blocks.remove(&hash);
             // Release the lock first, because dropping the block may remove its file.
             drop(blocks);
@@ -186,8 +187,8 @@ impl Store {
     }
 
     /// Stores a piece of a staged block, so that it is durable with the next commit that refers to
-    /// it. Does nothing if the block is not staged at the time of this call. The future keeps the
-    /// block, so the upload may end before that is awaited.
+    /// it. Does nothing if the block is not staged at the time of this call. The returned future
+    /// keeps the block, so it still works after the upload has ended.
     pub fn store_staged(
         &self,
         hash: ContentHash,

@@ -110,7 +110,7 @@ pub(crate) struct Outcome {
     /// Bytes of the small blocks that were written.
     pub(crate) inline_added: u64,
     /// Bytes of the small blocks and of the records that were removed.
-    pub(crate) removed: u64,
+    pub(crate) removed_bytes: u64,
     /// The weight of the new uploads that may push entries out of the trash, by their owners.
     pub(crate) uploaded: BTreeMap<Option<OwnerId>, u64>,
 }
@@ -244,7 +244,7 @@ impl<'guards> Batch<'guards> {
                 .insert_bytes(tables::RECORDS, &key, encoding::row(state, new).into());
         } else {
             self.rows.remove(tables::RECORDS, &key);
-            self.outcome.removed += floors::TOMBSTONE_BYTES;
+            self.outcome.removed_bytes += floors::TOMBSTONE_BYTES;
         }
 
         // A cached copy becomes a kept copy when a new version refers to its block.
@@ -383,7 +383,7 @@ impl<'guards> Batch<'guards> {
         match removal.size {
             Some(size) if size <= INLINE_MAX as u64 => {
                 inline::remove(&mut self.rows, removal.hash)?;
-                self.outcome.removed += size;
+                self.outcome.removed_bytes += size;
             }
             Some(_) | None => self.outcome.removals.push((disk, removal)),
         }

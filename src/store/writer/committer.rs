@@ -309,7 +309,7 @@ impl Committer {
 
         // New small blocks reuse the pages that removed rows have freed.
         let update =
-            |freed: u64| Some((freed + outcome.removed).saturating_sub(outcome.inline_added));
+            |freed: u64| Some((freed + outcome.removed_bytes).saturating_sub(outcome.inline_added));
         shared
             .freed
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, update)

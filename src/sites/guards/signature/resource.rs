@@ -19,18 +19,8 @@ pub(super) fn covers(resource: &str, request: &SignedRequest<'_>) -> bool {
         Some((location, query)) => (location, Some(query)),
         None => split_query(resource),
     };
-    let (scheme, rest) = match location.split_once("://") {
-        // A `://` after a slash is part of the path.
-        Some((scheme, rest)) if !scheme.contains('/') => (scheme, rest),
-        // Only a resource that begins with `*` may leave out the scheme.
-        Some(_) | None if location.starts_with('*') => ("*", location),
-        Some(_) | None => return false,
-    };
-    let (host, path) = match rest.find('/') {
-        Some(start) => rest.split_at(start),
-        // A `*` at the end of the host covers all paths too.
-        None if rest.ends_with('*') => (rest, "*"),
-        None => (rest, "/"),
+    let Some((scheme, host, path)) = split_location(location) else {
+        return false;
     };
 
     let (asked_path, asked_query) = split_query(request.canonical_path);
@@ -50,6 +40,25 @@ pub(super) fn covers(resource: &str, request: &SignedRequest<'_>) -> bool {
         && matches(&host.to_ascii_lowercase(), request.host)
         && matches(&decode_pattern(path), &decode(asked_path))
         && covers_query
+}
+
+/// Splits a resource without its query into the patterns for the scheme, the host and the path.
+/// Returns `None` if it lacks a scheme that it must have.
+fn split_location(location: &str) -> Option<(&str, &str, &str)> {
+    let (scheme, rest) = match location.split_once("://") {
+        // A `://` after a slash is part of the path.
+        Some((scheme, rest)) if !scheme.contains('/') => (scheme, rest),
+        // Only a resource that begins with `*` may leave out the scheme.
+        Some(_) | None if location.starts_with('*') => ("*", location),
+        Some(_) | None => return None,
+    };
+    let (host, path) = match rest.find('/') {
+        Some(start) => rest.split_at(start),
+        // A `*` at the end of the host covers all paths too.
+        None if rest.ends_with('*') => (rest, "*"),
+        None => (rest, "/"),
+    };
+    Some((scheme, host, path))
 }
 
 fn matches(pattern: &str, text: &str) -> bool {

@@ -270,7 +270,12 @@ impl PartialFile {
         while copy.length < self.length {
             let rest = self.length - copy.length;
             let length = usize::try_from(rest).map_or(COPY_STEP, |rest| rest.min(COPY_STEP));
-            let Ok(buffer) = self.writer.data.file.rescue(copy.length, length) else {
+            let Ok(buffer) = self
+                .writer
+                .data
+                .file
+                .read_even_if_offline(copy.length, length)
+            else {
                 return Ok(None);
             };
             copy.append(shared, &buffer.into())?;

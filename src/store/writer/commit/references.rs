@@ -186,8 +186,7 @@ impl Batch<'_> {
     /// Returns everything that protects a block from garbage collection, apart from the trash.
     pub(super) fn references(&self, hash: ContentHash) -> Result<References, Error> {
         let mut references = self.rows.references(hash)?;
-        // The file of a shard counts as pinned, because it stays for as long as it is listed as
-        // one.
+        // The file of a shard must stay for as long as the shard is listed, so it counts as pinned.
         references.is_pinned |= self.block_of_shard(hash)?.is_some();
         references.is_in_use = self.guards.is_guarded(hash);
         Ok(references)

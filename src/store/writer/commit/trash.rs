@@ -26,6 +26,8 @@ use crate::trash::rows::metadata_size;
 
 /// For how many seconds a dropped object stays at least.
 const DROPPED_FOR: u64 = 86_400;
+/// The expiry of an entry without a period. Such an entry ends as soon as nothing needs it.
+const ALREADY_EXPIRED: u64 = 0;
 
 /// The settings that a commit has read, by the GUIDs of their records.
 #[derive(Default)]
@@ -88,9 +90,10 @@ impl Batch<'_> {
 
     /// Updates the trash for a `version` that the record `blob` has gained over `old`.
     ///
-    /// A new upload earns its owner credit for removing old entries. A version that only continues
-    /// an earlier upload, such as its archived form, ends the entry of that upload. That entry
-    /// exists only because the two records have arrived one after the other.
+    /// A new upload earns its owner credit for removing old entries.
+    ///
+    /// Any other version continues an earlier upload, for example in the archive. If the upload's
+    /// removal from its old record has arrived first, the upload has got an entry, which now ends.
     fn on_version_added(
         &mut self,
         blob: BlobId,
@@ -160,7 +163,17 @@ impl Batch<'_> {
                 entry.removed = entry.removed.max(record.winner().map(write_time));
             }
         }
+        self.add_entry_if_needed(entry, period, is_overwritten)
+    }
 
+    /// Adds an entry for an upload that no record has any more. The entry is listed if its owner
+    /// may restore it, and hidden if only readers or a backup need it. Otherwise none is added.
+    fn add_entry_if_needed(
+        &mut self,
+        entry: TrashEntry,
+        period: Option<TrashPeriod>,
+        is_overwritten: bool,
+    ) -> Result<(), Error> {
         let clock = self.trash.clock();
         let serial = self.outcome.usage.trash.serial;
         let is_given_up = self.trash.emptyings.covers(&entry, serial);
@@ -170,10 +183,13 @@ impl Batch<'_> {
             .trash
             .holds
             .lock()
-            .backup_since(entry.blob.owner())
+            .first_serial_for_backup(entry.blob.owner())
             .is_some();
-        // An entry that expires at 0 ends as soon as nothing needs it.
-        let earliest = if is_for_readers { clock + GRACE } else { 0 };
+        let expiry_without_period = if is_for_readers {
+            clock + GRACE
+        } else {
+            ALREADY_EXPIRED
+        };
         let was_dropped_by_catch_up = entry.removed.is_none();
         let listed_until = match period {
             // The version is no client's file.
@@ -185,27 +201,27 @@ impl Batch<'_> {
             // Even without a trash, a version is listed until its successor's bytes are here.
             Some(TrashPeriod::OFF) => {
                 let awaits_successor = self.rows.awaits_successor(self.hasher, &entry)?;
-                awaits_successor.then_some(earliest)
+                awaits_successor.then_some(expiry_without_period)
             }
             Some(period) => Some(clock + period.seconds()),
         };
         let is_listed = listed_until.is_some();
         if is_listed || is_for_readers || is_for_backup {
-            self.add_entry(entry, is_listed, listed_until.unwrap_or(earliest))?;
+            let expires = listed_until.unwrap_or(expiry_without_period);
+            self.add_entry(entry, is_listed, expires)?;
         }
         Ok(())
     }
 
-    /// Notes that the record `blob` has stopped retaining a block of the overwritten `version`.
-    /// Ends the version's entry, if it existed only for that.
+    /// Removes the entry of the overwritten `version`, if the entry has no period and is no longer
+    /// needed. Call this when the record `blob` has stopped retaining a block of that version.
     pub(super) fn on_successor_arrived(
         &mut self,
         blob: BlobId,
         version: &Version,
     ) -> Result<(), Error> {
-        // An entry that expires at 0 has no period of its own, and ends once nothing needs it.
         if let Some(row) = self.rows.entry_of(blob, version)?
-            && row.expires == 0
+            && row.expires == ALREADY_EXPIRED
             && !self.trash.holds.lock().has_any(blob.owner())
             && !self.rows.awaits_successor(self.hasher, &row.entry)?
         {

@@ -26,19 +26,19 @@ impl Batch<'_> {
         if is_listed && let Some(earlier) = self.rows.entry_of(entry.blob, &entry.version)? {
             self.remove_entry(&earlier)?;
         }
-        let metadata = metadata_size(&entry.version);
+        let metadata_size = metadata_size(&entry.version);
         let usage = &mut self.outcome.usage.trash;
         let row = EntryRow {
             is_listed,
             serial: usage.serial,
             expires,
-            metadata,
-            weight: self.rows.weight_of(&entry.version, metadata)?,
+            metadata_size,
+            weight: self.rows.weight_of(&entry.version, metadata_size)?,
             entry,
         };
         usage.serial += 1;
         usage.clock = self.trash.clock();
-        usage.metadata += metadata;
+        usage.metadata += metadata_size;
         usage.update_weight(row.queue(), |weight| weight.saturating_add(row.weight));
 
         self.rows
@@ -84,9 +84,9 @@ impl Batch<'_> {
     /// Removes an entry. The blocks that no other entry has become candidates for garbage
     /// collection.
     pub(super) fn remove_entry(&mut self, row: &EntryRow) -> Result<(), Error> {
-        self.outcome.removed += row.metadata;
+        self.outcome.removed_bytes += row.metadata_size;
         let usage = &mut self.outcome.usage.trash;
-        usage.metadata -= row.metadata;
+        usage.metadata -= row.metadata_size;
         usage.update_weight(row.queue(), |weight| weight.saturating_sub(row.weight));
 
         self.rows.remove(tables::TRASH, &row.key());
@@ -223,6 +223,7 @@ impl Batch<'_> {
             usage.remote_bytes -= size;
         }
         self.rows.remove(tables::TRASHED, &hash.0);
+        // The piece may be due for the remote tier again.
         self.newly_kept.push(hash);
         Ok(())
     }

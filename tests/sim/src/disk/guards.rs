@@ -69,7 +69,7 @@ impl Disk {
     }
 
     /// Keeps a small block in memory for as long as it is guarded, or until a commit refers to it.
-    pub(crate) fn await_record(&self, bytes: Bytes) {
+    pub(crate) fn keep_for_record(&self, bytes: Bytes) {
         let mut platter = self.platter.borrow_mut();
         platter.volatile.waiting.insert(bytes.hash(), bytes);
     }

@@ -309,7 +309,7 @@ impl World {
             Piece::Shard(shard) => {
                 self.keep_pushed_shard(to, piece.hash, shard, cargo.source, sender);
             }
-            Piece::Whole if piece.size <= SMALL => disk.await_record(cargo.source),
+            Piece::Whole if piece.size <= SMALL => disk.keep_for_record(cargo.source),
             Piece::Whole => {
                 disk.queue_block(piece.hash, cargo.source, None);
                 self.sync(to);
