@@ -79,10 +79,12 @@ impl Repository {
             .send(Method::Get, &self.path(name), query, headers, Bytes::new())
             .await?;
         let mut body = BytesMut::new();
-        while body.len() <= MAX_OBJECT
-            && let Some(bytes) = chunk(&mut response).await?
-        {
+        while let Some(bytes) = chunk(&mut response).await? {
             body.extend_from_slice(&bytes);
+            if body.len() > MAX_OBJECT {
+                let why = format!("{name} is larger than any object of a backup");
+                return Err(S3Error::other(why));
+            }
         }
 
         if let Some(length) = header(&response, "content-length")
