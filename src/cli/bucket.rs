@@ -187,7 +187,7 @@ pub(crate) async fn run(screen: &Screen, arguments: BucketArgs) -> Outcome {
             staleness,
             connection,
         } => {
-            let client = connection.client().await?.reading(staleness.stale);
+            let client = connection.client().await?.with_stale_reads(staleness.stale);
             list(screen, &client).await?;
         }
         BucketCommand::Show { bucket, connection } => show(screen, connection, &bucket).await?,

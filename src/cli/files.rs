@@ -87,10 +87,10 @@ impl Operand {
                 let client = connection
                     .reader(std::slice::from_ref(&name), chosen_nodes)
                     .await?;
-                Ok((client.reading(accepts_stale), name))
+                Ok((client.with_stale_reads(accepts_stale), name))
             }
             Self::Path(path) => {
-                let client = connection.client().await?.reading(accepts_stale);
+                let client = connection.client().await?.with_stale_reads(accepts_stale);
                 if is_folder(&path.key) || path.is_only_folder(&client).await {
                     let why = format!("{path} is a folder; `gossip-cdn ls` lists its files");
                     return Err(CommandError::Usage(printable(&why)));

@@ -118,7 +118,7 @@ pub(crate) async fn run(screen: &Screen, arguments: GetArgs) -> Outcome {
     } else {
         connection.client().await?
     };
-    let client = client.reading(staleness.stale);
+    let client = client.with_stale_reads(staleness.stale);
     let chosen_nodes = clients_at(&client, &from)?;
     let nodes = if chosen_nodes.is_empty() {
         std::slice::from_ref(&client)

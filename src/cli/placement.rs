@@ -130,7 +130,7 @@ async fn change_settings(
                 .write(Method::PUT, "/-/trash/settings")
                 .send_json(&settings)
         };
-        client.persist(send).await?;
+        client.send_with_retries(send).await?;
     }
     Ok(())
 }

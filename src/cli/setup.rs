@@ -60,7 +60,7 @@ pub(crate) async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
     let client = connection.admin().await?;
     let path = format!("/-/setup?prune={prune}&dry_run={dry_run}");
     let send = || client.write(Method::PUT, &path).send_json(&setup);
-    let response = client.persist(send).await?;
+    let response = client.send_with_retries(send).await?;
     let AppliedResponse {
         changes,
         consequences,

@@ -271,7 +271,7 @@ async fn create_stored_link(
     request: &LinkRequest,
 ) -> Result<ShareResponse, CommandError> {
     let send = || client.write(Method::POST, "/-/links").send_json(request);
-    let response = client.persist(send).await?;
+    let response = client.send_with_retries(send).await?;
     client.parse(&collect(response).await?)
 }
 

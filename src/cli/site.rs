@@ -232,7 +232,7 @@ async fn create(screen: &Screen, arguments: CreateArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let path = format!("{}?new=true", path_of(&arguments.site));
     let send = || client.write(Method::PUT, &path).send_json(&settings);
-    let response = client.persist(send).await?;
+    let response = client.send_with_retries(send).await?;
     let rollout = client.parse(&collect(response).await?)?;
     report_stored(screen, &client, &arguments.site, &rollout).await
 }
@@ -254,7 +254,7 @@ async fn apply(screen: &Screen, arguments: ApplyArgs) -> Outcome {
             .content_type("application/toml")
             .send_body(toml.clone())
     };
-    let response = match client.persist(send).await {
+    let response = match client.send_with_retries(send).await {
         Ok(response) => response,
         Err(CommandError::Failed(why)) => {
             return Err(CommandError::Failed(format!("{}: {why}", file.display())));
@@ -387,7 +387,7 @@ async fn show(screen: &Screen, ShowArgs { site, connection }: ShowArgs) -> Outco
             .insert_header((header::ACCEPT, media_type))
             .send()
     };
-    let body = collect(client.persist(send).await?).await?;
+    let body = collect(client.send_with_retries(send).await?).await?;
 
     for line in String::from_utf8_lossy(&body).lines() {
         screen.raw(&(printable(line) + "\n"))?;

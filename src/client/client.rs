@@ -99,7 +99,7 @@ pub struct Client {
     pub node: NodeUrl,
     key: Option<Key>,
     channel: Channel,
-    /// Passes a confirmation from [`Self::persist`] to [`Self::write`], through the caller's
+    /// Passes a confirmation from [`Self::send_with_retries`] to [`Self::write`], through the caller's
     /// closure that builds the request.
     confirmation: Rc<Cell<Option<String>>>,
     /// Why the admin key of a node on this machine is not used.
@@ -199,7 +199,7 @@ impl Client {
     }
 
     /// Returns a client whose reads accept outdated answers if `stale` is true.
-    pub fn reading(self, stale: bool) -> Self {
+    pub fn with_stale_reads(self, stale: bool) -> Self {
         Self { stale, ..self }
     }
 
@@ -410,14 +410,14 @@ impl Client {
     /// Sends a request without a body that changes something, and waits for a successful answer.
     /// Tries again while the node is unavailable.
     pub async fn perform(&self, method: Method, path: &str) -> Result<ClientResponse, Error> {
-        self.persist(|| self.write(method.clone(), path).send_body(""))
+        self.send_with_retries(|| self.write(method.clone(), path).send_body(""))
             .await
     }
 
     /// Calls `send` to send a request, and waits for a successful response. Sends the request
     /// again, a few times at most, in two cases: after a 503 with a short `Retry-After`, and after
     /// a 409 that lists consequences which the reviewer confirms.
-    pub async fn persist(
+    pub async fn send_with_retries(
         &self,
         send: impl Fn() -> SendClientRequest,
     ) -> Result<ClientResponse, Error> {

@@ -67,7 +67,7 @@ impl CertificateSource for ClientCertificates {
     }
 
     /// Returns the names for which this node orders certificates through ACME.
-    fn ordered_names(&self) -> Vec<String> {
+    fn acme_names(&self) -> Vec<String> {
         match &self.acme {
             Some(certificates) => Vec::from_iter(certificates.names()),
             None => Vec::new(),

@@ -59,7 +59,7 @@ impl Checker {
 
     /// Returns whether the node has no site, and no name of its own that gets a certificate.
     pub fn has_nothing_to_check(&self, sites: &Sites) -> bool {
-        sites.records.all().is_empty() && self.certificates.ordered_names().is_empty()
+        sites.records.all().is_empty() && self.certificates.acme_names().is_empty()
     }
 }
 
@@ -114,7 +114,7 @@ impl Checkup<'_> {
         }
 
         let listed: BTreeSet<String> = subjects.iter().map(|it| it.name.clone()).collect();
-        for name in self.checker.certificates.ordered_names() {
+        for name in self.checker.certificates.acme_names() {
             if listed.contains(&name) {
                 continue;
             }

@@ -97,7 +97,7 @@ pub(super) async fn policy(screen: &Screen, command: PolicyCommand) -> Outcome {
             let client = connection.admin().await?;
             let path = format!("/-/policies/{}", escaped(&name));
             let send = || client.write(Method::PUT, &path).send_json(&request);
-            client.persist(send).await?;
+            client.send_with_retries(send).await?;
             screen.note(&format!(
                 "The policy is set. To give it to a new key: gossip-cdn key create --policy {name}"
             ));

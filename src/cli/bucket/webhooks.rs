@@ -103,7 +103,7 @@ async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), CommandError> {
     let client = arguments.connection.admin().await?;
     let path = path_of(&arguments.name);
     let send = || client.write(Method::PUT, &path).send_json(&request);
-    let response = client.persist(send).await?;
+    let response = client.send_with_retries(send).await?;
     let StoredWebhookResponse { arn, secret } = client.parse(&collect(response).await?)?;
 
     screen.show(

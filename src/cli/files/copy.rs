@@ -629,7 +629,7 @@ impl Copier<'_> {
                 .insert_header((header::IF_MATCH, copy.etag.as_str()))
                 .send()
         };
-        self.client.persist(send_delete).await?;
+        self.client.send_with_retries(send_delete).await?;
         Ok(())
     }
 

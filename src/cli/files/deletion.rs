@@ -221,7 +221,7 @@ impl Deletion {
                     .insert_header((header::IF_MATCH, file.etag.as_str()))
                     .send()
             };
-            client.persist(send_delete).await
+            client.send_with_retries(send_delete).await
         } else {
             // A conditional request needs a majority, and an eventual bucket must work without one.
             // So the client compares the entity tags itself.

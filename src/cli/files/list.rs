@@ -98,7 +98,7 @@ pub(crate) async fn run(screen: &Screen, arguments: LsArgs) -> Outcome {
 
     let client = connection.client().await?;
     if let Some(path) = path {
-        let client = client.reading(staleness.stale);
+        let client = client.with_stale_reads(staleness.stale);
         if versions {
             list_versions(screen, &client, &path).await?;
         } else {
@@ -222,7 +222,7 @@ fn key_table(page: KeysResponse, is_first_page: bool) -> String {
 /// Prints the buckets, and the newest blobs outside them.
 async fn list_buckets_and_blobs(screen: &Screen, client: &Client) -> Result<(), CommandError> {
     // An outdated list is accepted, so that a plain `ls` works without a majority.
-    let stale_client = client.clone().reading(true);
+    let stale_client = client.clone().with_stale_reads(true);
     let buckets = all_buckets(&stale_client).await?;
     let BlobPage { blobs, next } = match client.json("/blobs?copies=true").await {
         Ok(page) => page,

@@ -168,7 +168,7 @@ impl<'a> TargetBucket<'a> {
     pub(super) async fn store_state(&self, state: &ImportState) -> Result<(), S3Error> {
         let path = format!("/-/imports/{}?dry_run={}", self.name, self.is_dry_run);
         let send = || self.client.write(Method::PUT, &path).send_json(state);
-        self.client.persist(send).await?;
+        self.client.send_with_retries(send).await?;
         Ok(())
     }
 

@@ -273,7 +273,8 @@ impl Rights {
                 Some((name, _)) => name == bucket,
                 None => beginning == bucket || (*has_wildcard && bucket.starts_with(beginning)),
             };
-        let mentions_bucket = |policy: &Policy| policy.places(&key).iter().any(is_in_bucket);
+        let mentions_bucket =
+            |policy: &Policy| policy.resource_prefixes(&key).iter().any(is_in_bucket);
 
         if let Some((_, limit)) = &self.limit
             && !mentions_bucket(limit)
@@ -351,7 +352,7 @@ pub(super) async fn issue_keys(
         };
         let path = format!("/-/keys?dry_run={is_dry_run}");
         let send = || import.client.write(Method::POST, &path).send_json(&request);
-        match import.client.persist(send).await {
+        match import.client.send_with_retries(send).await {
             Ok(_) => import.screen.note(&summary),
             Err(CommandError::Failed(why) | CommandError::Conflict(why)) => {
                 import.report_loss(&subject, &why)
@@ -377,7 +378,7 @@ async fn store_policies(
         };
         let path = format!("/-/policies/{}?dry_run={is_dry_run}", escaped(name));
         let send = || import.client.write(Method::PUT, &path).send_json(&request);
-        match import.client.persist(send).await {
+        match import.client.send_with_retries(send).await {
             Ok(_) => {}
             Err(CommandError::Failed(why) | CommandError::Conflict(why)) => {
                 return Ok(Err(format!("the policy {name} was refused: {why}")));

@@ -90,7 +90,7 @@ async fn set(screen: &Screen, arguments: SetArgs) -> Outcome {
     let client = arguments.connection.admin().await?;
     let path = path_of(&arguments.name);
     let send = || client.write(Method::PUT, &path).send_json(&log);
-    client.persist(send).await?;
+    client.send_with_retries(send).await?;
 
     // The command replaces all settings, so it also shows those that have got their defaults.
     let limit = match log.max_bytes {

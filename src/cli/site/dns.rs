@@ -152,7 +152,8 @@ async fn send_change(
     let client = connection.admin().await?;
     let path = path_of(domain);
     let send = || client.write(Method::PATCH, &path).send_json(change);
-    let changed: DomainChanged = client.parse(&collect(client.persist(send).await?).await?)?;
+    let changed: DomainChanged =
+        client.parse(&collect(client.send_with_retries(send).await?).await?)?;
 
     for record in &changed.removed {
         screen.note(&format!("removed: {}", printable(record)));
@@ -171,7 +172,7 @@ async fn send_change(
 async fn show(screen: &Screen, DomainArgs { domain, connection }: DomainArgs) -> Outcome {
     let client = connection.admin().await?;
     let send = || client.read(&path_of(&domain)).send();
-    let body = collect(client.persist(send).await?).await?;
+    let body = collect(client.send_with_retries(send).await?).await?;
     let mut file = String::new();
     for line in String::from_utf8_lossy(&body).lines() {
         file += &(printable(line) + "\n");

@@ -60,7 +60,7 @@ pub(crate) async fn run(screen: &Screen, command: HostCommand) -> Outcome {
 async fn change_hosts(screen: &Screen, connection: Connection, change: &HostsChange) -> Outcome {
     let client = connection.admin().await?;
     let send = || client.write(Method::PATCH, "/-/hosts").send_json(change);
-    let response = client.persist(send).await?;
+    let response = client.send_with_retries(send).await?;
     let rollout: RolloutResponse = client.parse(&collect(response).await?)?;
     Ok(report_rollout(screen, &rollout))
 }

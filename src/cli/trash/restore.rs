@@ -196,12 +196,12 @@ async fn send_step(
             .write(Method::POST, "/-/trash/restore")
             .send_json(request)
     };
-    // `Client::persist` retries, but its error hides the status that shows a full node. So the
+    // `Client::send_with_retries` retries, but its error hides the status that shows a full node. So the
     // first attempt is made without it.
     let response = client.answer(send()).await?;
     let response = match response.status() {
         StatusCode::OK => response,
-        StatusCode::SERVICE_UNAVAILABLE => client.persist(send).await?,
+        StatusCode::SERVICE_UNAVAILABLE => client.send_with_retries(send).await?,
         StatusCode::INSUFFICIENT_STORAGE => {
             let why = client.refusal(response).await;
             return Err(CommandError::Failed(format!(

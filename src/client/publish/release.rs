@@ -59,7 +59,7 @@ pub(super) async fn read_json<T: DeserializeOwned>(
     key: &str,
 ) -> Result<Option<(T, Option<HeaderValue>)>, Error> {
     let path = path_of(site, key);
-    let response = match client.persist(|| client.read(&path).send()).await {
+    let response = match client.send_with_retries(|| client.read(&path).send()).await {
         Ok(response) => response,
         Err(Error::NotFound(_)) => return Ok(None),
         Err(error) => return Err(error),
@@ -465,7 +465,7 @@ impl Publication<'_> {
                 .insert_header(condition.clone())
                 .send_body(json.clone())
         };
-        self.client.persist(send).await?;
+        self.client.send_with_retries(send).await?;
         Ok(())
     }
 }

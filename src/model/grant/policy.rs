@@ -292,7 +292,7 @@ impl Policy {
 
     /// Returns where this policy may allow `requester` something. For each resource of an `Allow`,
     /// the result has the text before its first wildcard, and whether it has a wildcard.
-    pub fn places(&self, requester: &Requester<'_>) -> Vec<(String, bool)> {
+    pub fn resource_prefixes(&self, requester: &Requester<'_>) -> Vec<(String, bool)> {
         let mut places = Vec::new();
         for statement in self.statements() {
             if statement.effect == Effect::Deny {

@@ -234,7 +234,7 @@ fn resource_beginnings(requester: &Requester<'_>) -> BTreeSet<(String, bool)> {
         places.insert((String::new(), true));
     }
     for (_, policy) in requester.policies.iter().chain(&requester.limits) {
-        places.extend(policy.places(requester));
+        places.extend(policy.resource_prefixes(requester));
     }
     places
 }

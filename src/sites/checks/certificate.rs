@@ -20,7 +20,7 @@ pub trait CertificateSource: Send + Sync {
     fn state(&self, name: &str) -> CertificateState;
 
     /// Returns the names for which the node gets certificates itself.
-    fn ordered_names(&self) -> Vec<String>;
+    fn acme_names(&self) -> Vec<String>;
 }
 
 /// What a node has for a host name.
