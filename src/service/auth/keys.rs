@@ -140,8 +140,8 @@ impl Service {
         let mut id = random_key_id()?;
         let mut secret = random_secret()?;
         if let Some(chosen) = &request.chosen {
-            let (equal_key, next_id) = self.check_chosen_id(&request, chosen).await?;
-            if let Some(key) = equal_key {
+            let (already_issued, next_id) = self.check_chosen_id(&request, chosen).await?;
+            if let Some(key) = already_issued {
                 return Ok(key);
             }
             id = next_id;
@@ -177,10 +177,12 @@ impl Service {
     pub async fn check_issue(&self, consent: &Consent, request: &KeyRequest) -> Result<(), Error> {
         self.check_key_request(request)?;
         if let Some(chosen) = &request.chosen {
-            let (equal_key, _) = self.check_chosen_id(request, chosen).await?;
-            if equal_key.is_none() {
-                self.check_chosen_secret(&chosen.id, &chosen.secret)?;
+            let (already_issued, _) = self.check_chosen_id(request, chosen).await?;
+            if already_issued.is_some() {
+                // The request is a repetition, which changes nothing.
+                return Ok(());
             }
+            self.check_chosen_secret(&chosen.id, &chosen.secret)?;
         }
         self.accept(consent, request.consequences())
     }
