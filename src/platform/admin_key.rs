@@ -13,7 +13,7 @@
 //!    keeps proving the key that it started with, so its admin key stays usable until the next
 //!    start.
 //! 5. If the data folder is encrypted, so is the file in it. The running node then keeps a plain
-//!    copy in a private folder in memory.
+//!    copy in a private folder, which is in memory if the machine has `/dev/shm`.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
@@ -145,7 +145,8 @@ impl AdminKey {
     }
 
     /// Returns the folder for the plain copy: the one that systemd has made for the service, or
-    /// else one with an unguessable name in a file system that is in memory.
+    /// else one with an unguessable name in `/dev/shm`, which is in memory. A machine without that
+    /// uses its temporary folder, which may be on a disk.
     fn runtime_folder(&self) -> PathBuf {
         if let Some(folder) = process::variable(RUNTIME_DIRECTORY) {
             return folder.into();

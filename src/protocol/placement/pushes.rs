@@ -169,6 +169,7 @@ impl Placement {
         if self.code_for_new(blob, payload).is_some() {
             peers.truncate(1);
         }
+        // Guests are removed only now, because a push to a peer that is not asked would be useless.
         peers.retain(|peer| cx.members.owner_of(*peer) == Some(cx.members.me().owner()));
 
         let has_bytes = true;

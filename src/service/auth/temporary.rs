@@ -93,7 +93,8 @@ fn ledger_id(id: &str, subject: &Subject) -> KeyId {
     KeyId(LINK_BIT | (subject.number().0 & CREATOR_BITS) | (bits & !CREATOR_BITS))
 }
 
-/// Derives from the secret of `signer` the key that encrypts tokens and derives their secrets.
+/// Returns the key with which `signer` encrypts session tokens. The secrets of its temporary keys
+/// are derived from that key too.
 fn sealing_key_of(signer: &IssuedKey) -> DataKey {
     let secret = signer.secret.reveal().as_bytes();
     ContentHash(blake3::derive_key(

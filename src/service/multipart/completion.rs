@@ -384,16 +384,17 @@ impl Service {
         let ticket = self.blobs.admit(uploader, size).await?;
         let opened = self.open_part(upload, part).await?;
         let chunks = opened.stream(0..size).map_err(Error::Disk).boxed_local();
-        let (target, _quota_demand) = self.multipart.target_of(upload, part.number);
+        // No quota is checked, because the new part replaces one of the same size.
+        let (target, _) = self.multipart.target_of(upload, part.number);
         let must_encrypt = true;
         let plan = self.encryption.plan_object(&upload.object, must_encrypt)?;
         let shape = Shape::Part(Some(size));
-        let kept = self
+        let blocks = self
             .blobs
             .receive(&ticket, target, plan, shape, chunks)
             .await?;
         self.multipart
-            .add_part(author, upload, part.number, kept, part.digests.clone())
+            .add_part(author, upload, part.number, blocks, part.digests.clone())
             .await
     }
 

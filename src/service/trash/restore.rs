@@ -140,25 +140,29 @@ impl TrashRestore<'_> {
         let mut chosen = Vec::new();
         let mut bytes = 0;
         let mut best: Option<TrashEntry> = None;
-        let mut previous = None;
+        let mut previous_name = None;
         while let Some(entry) = entries.next().await? {
             let name = entry.name();
-            if let Some(last) = previous.replace(name.clone())
-                && !last.is_same_file(&name)
-            {
+            let finished_file = previous_name.take_if(|previous| !name.is_same_file(previous));
+            if let Some(finished_file) = finished_file {
                 // A new file begins, so the choice for the previous one is final.
-                if let Some(best) = best.take() {
-                    bytes += payload_of(&best)?.size;
-                    chosen.push(best);
+                if let Some(choice) = best.take() {
+                    bytes += payload_of(&choice)?.size;
+                    chosen.push(choice);
                 }
-                if chosen.len() >= MAX_FILES
+                let is_page_full = chosen.len() >= MAX_FILES
                     || bytes >= MAX_BYTES
-                    || entries.examined >= MAX_EXAMINED
-                {
-                    return Ok((chosen, Some(self.cursor.encode_after(last)?)));
+                    || entries.examined >= MAX_EXAMINED;
+                if is_page_full {
+                    return Ok((chosen, Some(self.cursor.encode_after(finished_file)?)));
                 }
             }
-            if self.prefers_older_than(best.as_ref()) && self.is_wanted(&entry).await? {
+            previous_name = Some(name);
+
+            let is_searching = best
+                .as_ref()
+                .is_none_or(|best| self.prefers_older_than(best));
+            if is_searching && self.is_wanted(&entry).await? {
                 best = Some(entry);
             }
         }
@@ -171,10 +175,7 @@ impl TrashRestore<'_> {
     /// Without a target time, the newest version is right. With one, it is the version that was
     /// current then, or else the first one after that. So the search continues while `best` was
     /// uploaded at or after the target time.
-    fn prefers_older_than(&self, best: Option<&TrashEntry>) -> bool {
-        let Some(best) = best else {
-            return true;
-        };
+    fn prefers_older_than(&self, best: &TrashEntry) -> bool {
         let uploaded = best.version.written().wall();
         self.target_time().is_some_and(|since| uploaded >= since)
     }

@@ -62,8 +62,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Removes those of these entries that still exist, and stores the running time. A listed entry
-    /// that has neither expired nor been given up is noted as pushed out.
+    /// Removes those of these entries that still exist, and saves the clock of the trash. If an
+    /// entry is removed early, to make room, that is noted, so that a restore can warn of it.
     pub(crate) fn remove_entries(&mut self, keys: &[EntryKey]) -> Result<(), Error> {
         self.outcome.usage.trash.clock = self.trash.clock();
         for key in keys {
@@ -72,9 +72,9 @@ impl Batch<'_> {
             };
             self.remove_entry(&row)?;
             let usage = &mut self.outcome.usage.trash;
-            let is_due =
-                row.expires <= usage.clock || self.trash.emptyings.covers(&row.entry, row.serial);
-            if row.is_listed && !is_due {
+            let has_expired = row.expires <= usage.clock;
+            let was_emptied = self.trash.emptyings.covers(&row.entry, row.serial);
+            if row.is_listed && !has_expired && !was_emptied {
                 usage.on_pushed_out(row.entry.blob.owner(), row.entry.time());
             }
         }
