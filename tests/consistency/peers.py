@@ -131,7 +131,8 @@ def stolen_tls_keys(cluster, network, names):
         nodes[0].output("member", "expel", stolen_id, "--yes")
         replace_secrets(nodes, stolen.environment["GOSSIP_CDN_SECRET"])
         await_new_tls_keys(nodes, site, tls_keys)
-        spare.root_key, spare.environment = nodes[0].root_key, dict(nodes[0].environment)
+        spare.root_key = nodes[0].root_key
+        spare.environment = nodes[0].environment | {"RUNTIME_DIRECTORY": spare.runtime_folder}
         nodes.append(spare.start())
         await_one_network(cluster)
         nodes[0].destroy()
