@@ -150,17 +150,6 @@ pub struct Rules {
     pub headers: HeaderRules,
 }
 
-/// A wrong line in one of the [`RULE_FILES`].
-#[derive(Debug, Clone)]
-pub struct RuleError {
-    /// The name of the file.
-    pub file: &'static str,
-    /// The number of the line, from 1.
-    pub line: usize,
-    /// What is wrong. It may quote the line.
-    pub why: String,
-}
-
 impl Series {
     /// Returns the series of a preview if one is named, and otherwise that of the live release.
     pub fn of(preview: Option<&str>) -> Self {
@@ -220,42 +209,28 @@ impl Remark {
 }
 
 impl Rules {
-    /// Parses the texts of `_redirects` and `_headers`, in this order. Fails if either has an
-    /// error. The message starts with the file and the line, as in `_headers:3:`.
+    /// Parses the texts of the [`RULE_FILES`]. Fails with the first error, which starts with the
+    /// file and the line, as in `_headers:3:`.
     pub fn parse(texts: &[String; 2]) -> Result<Self, String> {
-        let rules = Self::parse_tolerantly(texts).map_err(|error| error.to_string())?;
-        match rules.redirects.first_error() {
-            Some(error) => Err(error.to_string()),
-            None => Ok(rules),
-        }
-    }
-
-    /// Parses the texts of `_redirects` and `_headers`, in this order. Wrong lines in `_redirects`
-    /// are left out, and [`Redirects::error_for`] reports them to the requests that they may
-    /// concern. A wrong line in `_headers` is an error, because it may have been meant to set a
-    /// password for any path.
-    pub fn parse_tolerantly(texts: &[String; 2]) -> Result<Self, RuleError> {
-        let [_, headers_file] = RULE_FILES;
+        let [redirects_file, headers_file] = RULE_FILES;
         let [redirects_text, headers_text] = texts;
 
         let mut remarks = Vec::new();
+        let redirects = Redirects::parse(redirects_text, &mut remarks);
+        fail_on_error(redirects_file, &remarks)?;
+
+        let mut remarks = Vec::new();
         let headers = HeaderRules::parse(headers_text, &mut remarks);
-        if let Some(Remark { line, why, .. }) = remarks.into_iter().find(|it| it.is_error) {
-            return Err(RuleError {
-                file: headers_file,
-                line,
-                why,
-            });
-        }
-        let mut ignored_remarks = Vec::new();
-        let redirects = Redirects::parse(redirects_text, &mut ignored_remarks);
+        fail_on_error(headers_file, &remarks)?;
         Ok(Self { redirects, headers })
     }
 }
 
-impl std::fmt::Display for RuleError {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}: {}", self.file, self.line, self.why)
+/// Fails with the first error among the `remarks` about `file`, if there is one.
+fn fail_on_error(file: &str, remarks: &[Remark]) -> Result<(), String> {
+    match remarks.iter().find(|remark| remark.is_error) {
+        Some(Remark { line, why, .. }) => Err(format!("{file}:{line}: {why}")),
+        None => Ok(()),
     }
 }
 

@@ -22,7 +22,6 @@ use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_protocol::{ContentHash, StoreError, VersionId};
 use gossip_cdn_runtime::driver::Stopped;
 use gossip_cdn_schema::access::consequences::Unconfirmed;
-use gossip_cdn_schema::site::RuleError;
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_server::timeout::ClientTimeout;
 use gossip_cdn_server::write_queue::Shed;
@@ -105,8 +104,6 @@ pub enum Error {
     Busy(u32, String),
     /// This node cannot order a write, or cannot tell what the latest state is.
     Unavailable(Unavailable),
-    /// A wrong line in the rules of a site may be meant for this request.
-    WrongRule(Box<RuleError>),
     /// This node lacks a data key. Has a sentence that says which, and what to do.
     MissingKey(String),
     /// An ordered write may still take effect.
@@ -517,15 +514,6 @@ impl Error {
                  id."
                 .into(),
             ),
-            Self::WrongRule(error) => (
-                ErrorKind::Internal,
-                "wrong-rule",
-                format!(
-                    "This path is not served until line {} of the site's file {} is corrected. \
-                     The node's log says what is wrong with it.",
-                    error.line, error.file
-                ),
-            ),
             Self::Denied(denial) => denial.describe(),
             Self::Quota(code, why) => (ErrorKind::QuotaExceeded, *code, why.clone()),
             Self::Disk(error) => describe_disk_error(error),
@@ -542,7 +530,6 @@ impl Error {
             Self::BodyCut(cause) | Self::Internal(cause) | Self::NoNode { cause, .. } => {
                 Some(cause)
             }
-            Self::WrongRule(cause) => Some(cause),
             Self::Store(cause) => Some(cause),
             Self::Disk(cause) => Some(cause),
             _ => None,

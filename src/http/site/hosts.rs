@@ -262,12 +262,6 @@ impl SiteBucket<'_> {
         };
         // Authorize the file that is sent, which a rewrite may have changed.
         auth::check_fresh(request, Action::GetObject, target.resource()).await?;
-        let rule_error = with_asked(request, &name.host, |asked| {
-            rules.redirects.error_for(asked, &route).cloned()
-        });
-        if let Some(error) = rule_error {
-            return Err(Error::WrongRule(Box::new(error)));
-        }
 
         // A guard opens only the current object, and there is none. Fail here, because the usual
         // handling of objects could show an earlier version, or a folder of that name.

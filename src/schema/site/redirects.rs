@@ -25,28 +25,13 @@ use percent_encoding::percent_decode_str;
 use self::request::ParsedRequest;
 pub use self::rule::header_word;
 use self::rule::{Action, Rule};
-use super::pattern::{Pattern, VisitorRequest, split_url};
-use super::{MAX_RULES, RULE_FILES, Remark, RuleError, rule_lines};
+use super::pattern::{VisitorRequest, split_url};
+use super::{MAX_RULES, Remark, rule_lines};
 use crate::keys::{base_name, escaped, is_folder};
 
 /// The rules in a `_redirects` file, in their order.
 #[derive(Debug, Default)]
-pub struct Redirects {
-    rules: Vec<Rule>,
-    /// At most [`MAX_RULES`] and one more.
-    wrong_lines: Vec<WrongLine>,
-}
-
-/// A line that is not understood, and what it may have been meant for.
-#[derive(Debug)]
-struct WrongLine {
-    error: RuleError,
-    /// Its paths, or `None` if those are not understood either.
-    from: Option<Pattern>,
-    /// Whether it may be meant to keep visitors from a file: it may be forced, have a condition, or
-    /// be a misplaced header such as `Basic-Auth:`.
-    may_protect: bool,
-}
+pub struct Redirects(Vec<Rule>);
 
 /// What a path leads to. Files are named by their paths without the first slash.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,31 +77,15 @@ impl Proxy {
     }
 }
 
-impl WrongLine {
-    /// Describes a wrong line about which nothing else is known. To be safe, it counts as a line
-    /// that was meant to protect all paths.
-    fn for_all_paths(line: usize, why: String) -> Self {
-        let [file, _] = RULE_FILES;
-        Self {
-            error: RuleError { file, line, why },
-            from: None,
-            may_protect: true,
-        }
-    }
-}
-
 impl Redirects {
-    /// Parses a `_redirects` file, and adds its errors and warnings to `remarks`. A line with an
-    /// error makes no rule, but is remembered for [`Self::error_for`].
+    /// Parses a `_redirects` file, and adds its errors and warnings to `remarks`. Lines with errors
+    /// are left out.
     pub fn parse(text: &str, remarks: &mut Vec<Remark>) -> Self {
-        let mut redirects = Self::default();
-        for (index, (number, line)) in rule_lines(text).enumerate() {
-            if index == MAX_RULES {
+        let mut rules = Vec::new();
+        for (number, line) in rule_lines(text) {
+            if rules.len() == MAX_RULES {
                 let why = format!("a site can have at most {MAX_RULES} redirects");
-                remarks.push(Remark::error(number, why.clone()));
-                redirects
-                    .wrong_lines
-                    .push(WrongLine::for_all_paths(number, why));
+                remarks.push(Remark::error(number, why));
                 break;
             }
             match Rule::parse(line) {
@@ -124,65 +93,31 @@ impl Redirects {
                     if let Some(why) = rule.warning {
                         remarks.push(Remark::warning(number, why.to_owned()));
                     }
-                    redirects.rules.push(rule);
+                    rules.push(rule);
                 }
-                Err(why) => {
-                    remarks.push(Remark::error(number, why.clone()));
-                    let first_word = line.split_whitespace().next().unwrap_or_default();
-                    redirects.wrong_lines.push(WrongLine {
-                        from: Pattern::parse(first_word).ok(),
-                        // `!` marks a forced rule, `=` a condition, and `:` a misplaced header.
-                        may_protect: line.contains(['!', '=']) || first_word.ends_with(':'),
-                        ..WrongLine::for_all_paths(number, why)
-                    });
-                }
+                Err(why) => remarks.push(Remark::error(number, why)),
             }
         }
-        redirects
-    }
-
-    /// Returns the error of the first line that was left out, if there is one.
-    pub fn first_error(&self) -> Option<&RuleError> {
-        self.wrong_lines.first().map(|line| &line.error)
-    }
-
-    /// Returns the error of the first wrong line that may have been meant for this request. `route`
-    /// is what the valid lines have found for it.
-    ///
-    /// A wrong line counts only if it may keep visitors from a file, or if `route` leads nowhere.
-    /// Its pattern must also match the request, or be unreadable.
-    pub fn error_for(&self, request: &VisitorRequest<'_>, route: &Route) -> Option<&RuleError> {
-        let parsed = LazyCell::new(|| ParsedRequest::new(request));
-        for line in &self.wrong_lines {
-            let could_matter = line.may_protect || *route == Route::NotFound;
-            let is_match = |from: &Pattern| from.matches(parsed.url()).is_some();
-            if could_matter && line.from.as_ref().is_none_or(is_match) {
-                return Some(&line.error);
-            }
-        }
-        None
+        Self(rules)
     }
 
     /// Returns, for each proxy rule, the longest URL prefix that contains all its targets. The
     /// server is in lowercase.
     pub fn proxy_targets(&self) -> impl Iterator<Item = String> {
-        let proxy_rules = self
-            .rules
-            .iter()
-            .filter(|rule| rule.action == Action::Proxy);
+        let proxy_rules = self.0.iter().filter(|rule| rule.action == Action::Proxy);
         proxy_rules.filter_map(|rule| fixed_prefix(&rule.to))
     }
 
     /// Returns the host names to which rules are limited.
     pub fn hosts(&self) -> impl Iterator<Item = &str> {
-        self.rules.iter().filter_map(|rule| rule.from.host())
+        self.0.iter().filter_map(|rule| rule.from.host())
     }
 
     /// Returns whether the route of the request's path may depend on the visitor's language or
     /// cookies.
     pub fn has_conditions_for(&self, request: &VisitorRequest<'_>) -> bool {
         let parsed = ParsedRequest::new(request);
-        self.rules
+        self.0
             .iter()
             .any(|rule| rule.has_conditions() && rule.from.matches(parsed.url()).is_some())
     }
@@ -229,10 +164,7 @@ impl Redirects {
         has_own_file: bool,
     ) -> Option<(&Rule, String)> {
         let parsed = ParsedRequest::new(request);
-        let candidates = self
-            .rules
-            .iter()
-            .filter(|rule| rule.is_forced || !has_own_file);
+        let candidates = self.0.iter().filter(|rule| rule.is_forced || !has_own_file);
         // `is_plain_only` marks a rule whose pattern begins with `http://`.
         let matches_http_rule = LazyCell::new(|| {
             candidates

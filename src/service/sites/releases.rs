@@ -11,9 +11,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, StoreError};
-use gossip_cdn_schema::site::{
-    Index, MAX_INDEX, RULE_FILES, Release, RuleError, Rules, Series, SiteHead,
-};
+use gossip_cdn_schema::site::{Index, MAX_INDEX, RULE_FILES, Release, Rules, Series, SiteHead};
 use gossip_cdn_store::{BlockGuard, Store};
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -50,11 +48,11 @@ pub(super) struct ParsedObjects {
     heads: Parsed<SiteHead>,
     releases: Parsed<LoadedRelease>,
     /// The key is a hash of the hashes of both rule files.
-    rules: Parsed<Rules, RuleError>,
+    rules: Parsed<Rules>,
 }
 
 /// A cache by the hash of a text. A value is the result of parsing the text, and the text's size.
-type Parsed<T, E = String> = Cache<ContentHash, (Result<Arc<T>, E>, u64), BySize>;
+type Parsed<T> = Cache<ContentHash, (Result<Arc<T>, String>, u64), BySize>;
 
 /// Weighs a cache entry by the size of its text, plus a fixed overhead.
 #[derive(Clone)]
@@ -68,7 +66,7 @@ impl<T> Weighter<ContentHash, (T, u64)> for BySize {
 }
 
 /// Creates an empty cache. It has a single shard, because a large entry must fit into its shard.
-fn new_cache<T, E: Clone>() -> Parsed<T, E> {
+fn new_cache<T>() -> Parsed<T> {
     let options = quick_cache::OptionsBuilder::new()
         .shards(1)
         .estimated_items_capacity(64)
@@ -247,8 +245,8 @@ impl Service {
     /// Loads the rules of a bucket without releases from its files `_redirects` and `_headers`. A
     /// file for which `may_read` returns `false` counts as absent.
     ///
-    /// Fails if `_headers` has an error, because the rule that is not understood may be meant to
-    /// protect the site. The caller must look for the errors of `_redirects`.
+    /// Fails if a file has an error, because the rule that is not understood may be meant to
+    /// protect the site.
     pub async fn rules(
         &self,
         bucket: &str,
@@ -269,18 +267,21 @@ impl Service {
 
         let cache = &self.sites.parsed.rules;
         let (rules, _size) = cache
-            .get_or_insert_async(&cache_key, Box::pin(self.parse_rule_files(bucket, files)))
+            .get_or_insert_async(&cache_key, Box::pin(self.parse_rule_files(files)))
             .await?;
-        rules.map_err(|error| Error::WrongRule(Box::new(error)))
+        rules.map_err(|why| {
+            Error::internal(format_args!(
+                "the site {bucket} is not served until its rules are corrected: {why}"
+            ))
+        })
     }
 
     /// Reads and parses the two rule files, of which an absent one counts as empty. Returns the
     /// value for the cache: the result of parsing, and the size of the texts.
     async fn parse_rule_files(
         &self,
-        bucket: &str,
         files: [Option<Found>; 2],
-    ) -> Result<(Result<Arc<Rules>, RuleError>, u64), Error> {
+    ) -> Result<(Result<Arc<Rules>, String>, u64), Error> {
         let mut texts = [String::new(), String::new()];
         for (text, file) in texts.iter_mut().zip(files) {
             if let Some(file) = file {
@@ -289,13 +290,7 @@ impl Service {
             }
         }
         let size = texts.iter().map(|text| text.len() as u64).sum();
-        let rules = Rules::parse_tolerantly(&texts);
-        if let Ok(rules) = &rules
-            && let Some(error) = rules.redirects.first_error()
-        {
-            tracing::warn!(site = bucket, %error, "a site has a wrong redirect");
-        }
-        Ok((rules.map(Arc::new), size))
+        Ok((Rules::parse(&texts).map(Arc::new), size))
     }
 
     /// Returns the parsed form of an object, or `None` if the object does not exist. The object is

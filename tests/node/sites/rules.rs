@@ -193,31 +193,6 @@ fn a_plain_bucket_is_not_served_without_a_rule_that_is_not_understood() {
     }
 }
 
-#[test]
-fn a_wrong_redirect_of_a_plain_bucket_closes_only_the_paths_that_it_may_be_meant_for() {
-    let _world = virtual_time();
-    let node = Node::locked().serving(NAME, "site");
-    let rules = "/old / 30l\n/team/* /:splat 200! Role=admin\n/moved / 301\n/kept / 30l";
-    let folder = Folder::with(&[
-        ("index.html", "home"),
-        ("kept", "kept"),
-        ("team/plan", "for the team"),
-        ("_redirects", rules),
-    ]);
-    admin(&node, &["put", folder.path(), "--to", "site", "--public"]).expect(0);
-    for (path, status) in [("/", 200), ("/kept", 200), ("/moved", 301), ("/none", 404)] {
-        assert_eq!(visit(&node, path).status, status, "{path}");
-    }
-    for (path, line) in [("/old", 1), ("/team/plan", 2)] {
-        let error = visit(&node, path).problem(500);
-        assert!(error.contains(&format!("line {line} of the site's file _redirects")));
-    }
-
-    // Without its path, a line that may protect files may protect any.
-    node.write("/site/_redirects", b"/team/*/* / 302!");
-    assert_closed(&node);
-}
-
 /// The values are those of Netlify's and Cloudflare's pages on redirects.
 #[test]
 fn the_same_redirects_have_the_meaning_of_the_host_that_they_were_written_for() {
