@@ -3,12 +3,9 @@
 //!
 //! These two keys are not in the ledger, so other nodes cannot see them change. Their links
 //! therefore name a random alias of the key. The node stores each alias in its data folder, with a
-//! salted hash of the key. If a key is different at the next start, the node revokes its alias in
-//! the ledger. The hash is keyed with the data key if the node has the network secret, so that the
-//! file cannot confirm a guess of the root key.
-//!
-//! A root key that is *missing* may only have been forgotten, so the node keeps its alias. It
-//! refuses the links of that key until the key is back, and revokes them if it gets another one.
+//! salted hash of the key. If a key is different or missing at the next start, the node revokes its
+//! alias in the ledger. The hash is keyed with the data key if the node has the network secret, so
+//! that the file cannot confirm a guess of the root key.
 //!
 //! The ledger knows which aliases stand for the same root key. So a node that gets a new root key
 //! also revokes the aliases that other nodes have for the old one, even if they are gone.
@@ -25,7 +22,7 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::admission::NodeCredentials;
 use gossip_cdn_protocol::model::encryption::DataKey;
-use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerChange, RootAlias};
+use gossip_cdn_protocol::model::grant::ledger::{LedgerChange, RootAlias};
 use gossip_cdn_protocol::model::grant::link::LINK_BIT;
 use gossip_cdn_protocol::model::grant::{KeyId, NEVER, Secret};
 use gossip_cdn_runtime::driver::Handle;
@@ -45,8 +42,6 @@ const INHERITED: &str = "inherited";
 pub struct LinkAliases {
     pub(super) admin: Option<KeyId>,
     pub(crate) root: Option<KeyId>,
-    /// The alias of the root key of an earlier start, if this start has none.
-    missing_root: Option<KeyId>,
     /// The content of the file, for backups.
     pub(crate) stored: String,
 }
@@ -93,20 +88,6 @@ impl LinkAliases {
             current.push_str(&format_line(alias, data_key, &key.id, &key.secret));
             root = Some(alias);
         }
-        // A root key that is missing may only have been forgotten. Keeping its line keeps its alias
-        // from being revoked.
-        let mut missing_root = None;
-        if root.is_none()
-            && let Some(line) = line_of_root_key(&stored, driver)
-        {
-            tracing::warn!(
-                "the root key of an earlier start is missing, so this node refuses its shared \
-                 links; set it again, or end them for good by starting with a new root key"
-            );
-            current.push_str(line);
-            current.push('\n');
-            missing_root = alias_in(line);
-        }
 
         let save = async {
             if current != stored {
@@ -127,17 +108,8 @@ impl LinkAliases {
         Ok(Self {
             admin,
             root,
-            missing_root,
             stored: current,
         })
-    }
-
-    /// Returns whether `alias`, which may be another node's, stands for the root key that this node
-    /// had at an earlier start and lacks now.
-    pub(super) fn is_missing_root_key(&self, alias: KeyId, ledger: &Ledger) -> bool {
-        let fingerprint = |alias| ledger.root_alias(alias).map(|root| root.fingerprint);
-        self.missing_root
-            .is_some_and(|missing| fingerprint(missing) == fingerprint(alias))
     }
 
     /// Writes the file of aliases from a backup, whose content is `stored`, into a data folder.
@@ -216,16 +188,6 @@ fn inherited_lines(stored: &str, admin: Option<KeyId>) -> String {
     lines
 }
 
-/// Returns the line of the root key in the file of aliases, `stored`, unless its alias is revoked.
-fn line_of_root_key<'a>(stored: &'a str, driver: &Handle) -> Option<&'a str> {
-    // If the file has a root key, that is its last line. Otherwise the last line belongs to another
-    // key, so ask the ledger whether the alias is that of a root key.
-    let line = stored.lines().last()?;
-    let alias = alias_in(line)?;
-    let is_of_root_key = driver.access().ok()?.ledger().root_alias(alias).is_some();
-    (is_of_root_key && !is_revoked(driver, alias)).then_some(line)
-}
-
 fn aliases_in(content: &str) -> impl Iterator<Item = KeyId> {
     content.lines().filter_map(alias_in)
 }
@@ -253,7 +215,7 @@ async fn revoke_and_save(
         if is_revoked(driver, alias) {
             continue;
         }
-        // Only a node with a root key of its own ends the links that other nodes have made.
+        // A node that merely lacks the root key, perhaps by mistake, ends only its own links.
         let change = if has_root_key {
             LedgerChange::RevokeRootKey(alias)
         } else {
@@ -261,8 +223,8 @@ async fn revoke_and_save(
         };
         driver.change_ledger(change).await??;
         tracing::warn!(
-            "the root key or admin key of the last start has changed; the old key and \
-             its shared links no longer work"
+            "the root key or admin key of the last start is missing or has changed; the old key \
+             and its shared links no longer work"
         );
     }
     write(file, new_content).map_err(Error::of_disk)

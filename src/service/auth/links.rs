@@ -21,7 +21,7 @@ use gossip_cdn_platform::clock;
 use gossip_cdn_protocol::model::grant::ledger::LedgerChange;
 use gossip_cdn_protocol::model::grant::link::{LinkContents, LinkCredential, SignedLink};
 use gossip_cdn_protocol::model::grant::policy::Action;
-use gossip_cdn_protocol::model::grant::{Creator, Invalid, KeyId, NEVER};
+use gossip_cdn_protocol::model::grant::{Creator, Invalid, NEVER};
 use gossip_cdn_protocol::model::object::{Object, ObjectError};
 use gossip_cdn_protocol::model::signing::Signature;
 use gossip_cdn_protocol::{BlobId, PublicKey, WallTime};
@@ -272,10 +272,7 @@ impl Service {
     async fn identity_of(&self, creator: Creator) -> Result<Result<Identity, Invalid>, Error> {
         match self.heir_of(creator)? {
             Creator::AdminKey(_) => Ok(Ok(Identity::Admin)),
-            Creator::RootKey(alias) => {
-                self.require_root_key(alias)?;
-                Ok(Ok(Identity::Root))
-            }
+            Creator::RootKey(_) => Ok(Ok(Identity::Root)),
             Creator::Issued(id) => {
                 let key = self.valid_key(id).await?;
                 Ok(key.map(|key| Identity::Issued(Arc::new(key))))
@@ -283,19 +280,6 @@ impl Service {
             // A person is no key. Only the record of a stored link has their identity.
             Creator::Subject(_) => Ok(Err(Invalid::Unknown)),
         }
-    }
-
-    /// Fails if `alias` stands for a root key that this node had at an earlier start, and lacks
-    /// now. The error is temporary, so that nothing treats the links of that key as revoked.
-    fn require_root_key(&self, alias: KeyId) -> Result<(), Error> {
-        let aliases = &self.settings.link_aliases;
-        if aliases.is_missing_root_key(alias, self.driver.access()?.ledger()) {
-            let why = "This node was started without the key that has created this link. The link \
-                       works again when the operator has set that key.";
-            let retry_seconds = 60;
-            return Err(Error::Busy(retry_seconds, why.to_owned()));
-        }
-        Ok(())
     }
 
     /// Returns the key that has the links of `creator` now, after all rotations.

@@ -205,30 +205,6 @@ fn a_new_root_key_or_admin_key_ends_the_links_of_the_old_one_on_all_nodes() {
 }
 
 #[test]
-fn a_start_without_the_root_key_suspends_its_links_and_only_a_new_key_ends_them() {
-    let _world = virtual_time();
-    let mut node = Node::locked();
-    let blob = node.upload("a.txt", b"a");
-    let links = [ROOT, &node.admin_key()].map(|key| share_blob(&node, key, &blob));
-    for (root_key, status) in [
-        (None, 503),
-        (None, 503),
-        (Some(ROOT), 200),
-        (None, 503),
-        (Some("root:another-long-secret"), 403),
-        (None, 403),
-    ] {
-        node.server.kill();
-        node.restart_with_variables(root_key.map(root_key_variables).unwrap_or_default());
-        assert_eq!(
-            links.each_ref().map(|link| node.get(link).status),
-            [status, 200],
-            "{root_key:?}"
-        );
-    }
-}
-
-#[test]
 fn a_folder_link_opens_everything_below_the_folder_and_nothing_beside_it() {
     let _world = virtual_time();
     let node = Node::locked();
