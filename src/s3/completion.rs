@@ -112,6 +112,11 @@ async fn complete(
     let expected_checksum = agree_on_checksum(&call.request, &mut completion.upload)?;
     let options = conditional_write_options(call)?;
     let object = completed_object(&call.service, &completion, expected_checksum).await?;
+    if object.acl.is_some() {
+        // A guard may have been added since the upload began.
+        let bucket = call.bucket(&object.bucket).await?;
+        call.service.check_acl_against_guards(&bucket, &object)?;
+    }
     call.service
         .multipart
         .complete(call.principal.clone(), completion, object, options)

@@ -5,9 +5,12 @@
 //! 2. Whoever makes existing bytes public can read them afterwards. So that needs the read right
 //!    too, whether it is done with an ACL, a copy, a restore, or by removing the version that hides
 //!    an earlier one.
-//! 3. Nobody may give a public ACL to an object that a guard of its site covers.
+//! 3. No object that a guard of its site covers gets a public ACL: not by a request for one, not by
+//!    an upload that began before the guard, and not by the return of an earlier version.
 
 use gossip_cdn_protocol::model::grant::policy::{Action, Target, Truth};
+use gossip_cdn_protocol::model::object::version_id::ObjectVersionId;
+use gossip_cdn_protocol::model::object::{Acl, Object};
 
 use super::{Denial, Principal, Resource};
 use crate::buckets::{Bucket, check_public_name};
@@ -41,6 +44,44 @@ impl Service {
         check_public_name(&bucket.name)?;
         self.encryption
             .check_unguarded(&bucket.name, &bucket.config, key)
+    }
+
+    /// Fails if `object` has a public ACL, and a guard of its bucket's site may cover it.
+    pub fn check_acl_against_guards(&self, bucket: &Bucket, object: &Object) -> Result<(), Error> {
+        if object.acl != Some(Acl::PublicRead) {
+            return Ok(());
+        }
+        self.encryption
+            .check_unguarded(&bucket.name, &bucket.config, &object.key)
+    }
+
+    /// Fails if destroying the version `destroyed` of the object `key` may bring back an earlier
+    /// version that has a public ACL, under a guard. That version can be destroyed first.
+    pub(super) fn check_uncovering_against_guards(
+        &self,
+        bucket: &Bucket,
+        key: &str,
+        destroyed: ObjectVersionId,
+    ) -> Result<(), Error> {
+        if bucket.config.site.is_none() {
+            return Ok(());
+        }
+        let versions = self.buckets.versions_of(&bucket.name, key)?;
+        let Some((newest, earlier)) = versions.split_first() else {
+            return Ok(());
+        };
+        if newest.id != destroyed {
+            return Ok(());
+        }
+        // Other versions may be destroyed at the same time, so each earlier one counts.
+        for listed in earlier {
+            if let Some((_, version)) = self.buckets.version(&bucket.name, key, listed.id)?
+                && let Some(object) = version.object()
+            {
+                self.check_acl_against_guards(bucket, object)?;
+            }
+        }
+        Ok(())
     }
 
     /// Checks that the principal may make the existing content of `key` public, which needs the

@@ -85,10 +85,11 @@ impl Service {
         match edit {
             EditKind::Mark | EditKind::ImportMarker(_) => require(Action::DeleteObject),
             EditKind::Resolve(_) => require(Action::PutObject),
-            EditKind::Destroy(_) => {
+            EditKind::Destroy(id) => {
                 require(Action::DeleteObject)?;
                 require(Action::DeleteObjectVersion)?;
-                self.authorize_uncovering(author, bucket, key)
+                self.authorize_uncovering(author, bucket, key)?;
+                self.check_uncovering_against_guards(bucket, key, *id)
             }
             EditKind::Revert(id) => {
                 require(Action::PutObject)?;

@@ -53,8 +53,8 @@ fn guarded_prefixes(site: &SiteSettings) -> Vec<String> {
 fn public_under_guard(bucket: &str, path: &str) -> Error {
     Error::BucketState(format!(
         "A rule of the site cannot guard public files, because everybody can read them at the \
-         nodes' own addresses, and {bucket}/{path} would be both guarded and public. Keep these \
-         files private, and give their rule `private_files = true`."
+         nodes' own addresses, and {bucket}/{path} could be both guarded and public. Keep these \
+         files and their earlier versions private, and give their rule `private_files = true`."
     ))
 }
 

@@ -293,3 +293,44 @@ fn a_signed_url_can_make_a_file_a_download_but_not_a_page() {
         assert_eq!(signed(&node, path).status, status, "{path}");
     }
 }
+
+#[test]
+fn no_public_version_or_upload_from_before_a_guard_gets_under_it() {
+    let _world = virtual_time();
+    let node = node_with(FILMS, &[]);
+    admin(&node, &["bucket", "set", "www", "--keep-versions", "30d"]).expect(0);
+    let s3 = |method: &str, path: &str, acl: &str, body: &str| {
+        let headers = [("x-amz-user-agent", "test"), ("x-amz-acl", acl)];
+        let headers = &headers[..if acl.is_empty() { 1 } else { 2 }];
+        node.ask_with(ROOT, method, path, headers, Some(body.as_bytes()))
+    };
+    let route_of = |written: Answer| {
+        let id = written.header("x-amz-version-id");
+        format!("/www/acl/a?versionId={id}")
+    };
+    let public = route_of(s3("PUT", "/www/acl/a", "public-read", "old"));
+    let marker = route_of(s3("DELETE", "/www/acl/a", "", ""));
+    let created = s3("POST", "/www/acl/b?uploads", "public-read", "").text();
+    let id = created.split("UploadId>").nth(1).unwrap();
+    let upload = format!("/www/acl/b?uploadId={}", id.trim_end_matches("</"));
+    let part = s3("PUT", &format!("{upload}&partNumber=1"), "", "part");
+    let parts = format!(
+        "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{}</ETag></Part>\
+         </CompleteMultipartUpload>",
+        part.header("etag")
+    );
+
+    node.apply_site("www", &site_with(&FILMS.replace("/films/", "/acl/")));
+    for refused in [
+        s3("DELETE", &marker, "", ""),
+        s3("POST", &upload, "", &parts),
+    ] {
+        assert!(refused.text().contains("both guarded and public"));
+    }
+    for path in ["/www/acl/a", "/www/acl/b"] {
+        assert_eq!(node.get(path).status, 401);
+    }
+    for route in [public, marker] {
+        assert_eq!(s3("DELETE", &route, "", "").status, 204);
+    }
+}
