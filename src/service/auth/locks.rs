@@ -46,8 +46,9 @@ fn longest_days(config: &BucketConfig, mode: LockMode) -> Option<u16> {
         return config.max_retention_days;
     }
     // Compliance mode has a limit even if the bucket sets none. The bucket's own default retention
-    // must fit into it.
+    // in that mode must fit into it.
     let default = config.lock.and_then(|lock| lock.default_retention);
+    let default = default.filter(|default| default.mode == LockMode::Compliance);
     let default_days = default.map_or(0, |default| default.period.days());
     let default_days = u16::try_from(default_days).unwrap_or(u16::MAX);
     Some(default_days.max(COMPLIANCE_DAYS))
@@ -189,6 +190,7 @@ mod tests {
             (None, Some(36_500), Compliance, 36_500, true),
             (Some((Compliance, 9000)), None, Compliance, 9000, true),
             (Some((Compliance, 9000)), None, Compliance, 9001, false),
+            (Some((Governance, 9000)), None, Compliance, 9000, false),
         ] {
             let verdict = check_length(&bucket(default, longest), retention(mode, days), NOW);
             assert_eq!(verdict.is_ok(), is_allowed, "{mode:?} for {days} days");
