@@ -52,8 +52,8 @@ pub struct CopyArgs {
     destination: String,
     #[command(flatten)]
     options: CopyOptions,
-    /// With -r: leave out the files and folders whose path below the source matches this. * stands
-    /// for any text, including slashes. May be repeated
+    /// With -r: leave out the files and folders below the source that match this, at any depth. *
+    /// stands for any text, including slashes. May be repeated
     #[arg(long, value_name = "PATTERN", requires = "recursive", value_parser = parse_pattern)]
     exclude: Vec<String>,
     #[command(flatten)]
@@ -192,7 +192,9 @@ pub(crate) async fn run(screen: &Screen, arguments: CopyArgs, originals: Origina
             ));
         }
         if sources.len() == 1 && goes_into_folder {
-            copier.refuse_unclear_nesting(source, &destination, &direction)?;
+            copier
+                .refuse_unclear_nesting(source, &destination, &direction)
+                .await?;
         }
         directions.push((copier, direction));
     }
@@ -506,7 +508,7 @@ impl Copier<'_> {
     /// POSIX `cp` nests the folder then, and the AWS CLI does not, so the user may expect either.
     ///
     /// The caller has found that the destination is a folder.
-    fn refuse_unclear_nesting(
+    async fn refuse_unclear_nesting(
         &self,
         source: &str,
         destination: &str,
@@ -524,6 +526,16 @@ impl Copier<'_> {
         let is_move = self.originals == Originals::Delete;
         let is_clear = is_move || !recursive || means_contents || is_written_as_folder;
         if is_clear {
+            return Ok(());
+        }
+        let is_file = match direction {
+            Direction::Up(path, _) => !path.is_dir(),
+            Direction::Down(stored, _) | Direction::Across(stored, _) => match stored {
+                Operand::Blob(_) => true,
+                Operand::Path(path) => path.file(self.client).await.is_ok(),
+            },
+        };
+        if is_file {
             return Ok(());
         }
         Err(CommandError::Usage(printable(&format!(

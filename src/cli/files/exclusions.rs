@@ -16,8 +16,8 @@ pub(crate) struct Exclusions {
 /// Parses a pattern of `--exclude`. Refuses the forms that have a meaning in other programs, but
 /// not here.
 pub(super) fn parse_pattern(text: &str) -> Result<String, &'static str> {
-    if text.contains(['?', '[']) {
-        return Err("the only wildcard is *");
+    if text.contains(['?', '[']) || text.contains("**") {
+        return Err("the only wildcard is *, and a pattern matches at any depth");
     }
     if text.is_empty() || text.starts_with('/') || text.starts_with("./") {
         return Err("expected a path below the source folder, such as cache or *.tmp");
@@ -33,13 +33,13 @@ impl Exclusions {
         }
     }
 
-    /// Returns whether a pattern matches a file's path below its source, or a folder on that path.
-    /// Counts the file if so.
+    /// Returns whether a pattern matches a file, or a folder on its path below the source. As in
+    /// rsync, the match may begin at any depth. Counts the file if so.
     pub(crate) fn count_if_excluded(&self, relative_path: &str) -> bool {
-        let is_excluded = self.patterns.iter().any(|pattern| {
-            matches_wildcards(pattern, relative_path)
-                || matches_wildcards(&format!("{pattern}/*"), relative_path)
-        });
+        // With slashes at both ends, the first and the last name are like the others.
+        let path = format!("/{relative_path}/");
+        let matches = |pattern| matches_wildcards(&format!("*/{pattern}/*"), &path);
+        let is_excluded = self.patterns.iter().any(matches);
         self.count.update(|count| count + u64::from(is_excluded));
         is_excluded
     }

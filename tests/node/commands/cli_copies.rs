@@ -295,4 +295,10 @@ fn excluded_files_are_neither_copied_nor_moved() {
     assert_eq!(desk.local("down/subway.md"), "kept");
     assert!(!desk.folder.path().join("down/sub").exists());
     desk.run("cp -r m s3://shop/other --exclude ?.txt", 2);
+
+    let said = desk.run("cp -r m s3://shop/deep --exclude b.txt", 0).said;
+    assert!(said.contains("excluded 1 file"), "{said}");
+    // A file cannot nest, so it needs no slash after an existing folder.
+    desk.run("cp -r m/sub/b.txt s3://shop/deep", 0);
+    desk.run("cp -r s3://shop/deep/b.txt ./down", 0);
 }
