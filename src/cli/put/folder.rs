@@ -303,7 +303,7 @@ impl FolderUpload<'_> {
         for path in paths.iter().take(MAX_NAMED) {
             let file = self.key_ref(path);
             self.screen
-                .note(&printable(&format!("{file} exists with other content")));
+                .note(&printable(&format!("{file} exists, and will be replaced")));
         }
         let question = format!("Replace {}?", counted(paths.len(), "file"));
         let must_ask = self.consent == Consent::Ask && process::is_input_terminal();

@@ -403,7 +403,7 @@ fn put_deletes_nothing_that_it_has_skipped_and_its_dry_run_changes_nothing() {
     assert_eq!(node.root(), before);
     let said = command(&node, &put, 0).said;
     for expected in [
-        "box/d/b exists with other content",
+        "box/d/b exists, and will be replaced",
         "2 uploaded, 1 unchanged, 1 deleted",
         "replaced 1 file; `gossip-cdn trash ls box/d/`",
     ] {
