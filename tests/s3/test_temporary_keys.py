@@ -129,10 +129,15 @@ class OwnRights(WithPolicies):
         self.refused("NotImplemented", sts.get_session_token)
         self.assertEqual(send("POST", f"{self.a.url}/?Action=AssumeRole").status, 403)
 
-        state = lambda: (self.a.status()["root"], self.a.ask("GET", "/-/keys"))
-        before = state()
+        listed, records = self.a.ask("GET", "/-/keys"), record_count(self.a)
         keys = {AssumeRoleProvider(sts_endpoint=self.a.url, access_key=ROOT[0], secret_key=ROOT[1], policy=document(self.allow("*", "*"))).retrieve().access_key for _ in range(20)}
-        self.assertEqual((len(keys), state()), (20, before))
+        self.assertEqual((len(keys), self.a.ask("GET", "/-/keys")), (20, listed))
+        # Each of the three nodes may begin a batch of each of the audit trail's three sections meanwhile.
+        self.assertLessEqual(record_count(self.a) - records, 9)
+
+
+def record_count(node):
+    return int(node.status()["root"].partition(".")[2])
 
 
 class Roles(WithPolicies):

@@ -22,7 +22,7 @@ from harness import Connection, expect, free_address, wait_until
 from nodes import FOLDER, Node, WithOwnNodes, send
 from provider import AUDIENCE, Provider
 from test_policies import ROOT, bearer, document, statement, verdict
-from test_temporary_keys import ANY_ROLE, ROLE, apply, key_in, native, service
+from test_temporary_keys import ANY_ROLE, ROLE, apply, key_in, native, record_count, service
 
 Node.binary = os.environ.get("BINARY", Node.binary)
 RCLONE = Path(os.environ["TARGET"]) / "rclone-1.73.3"
@@ -276,10 +276,10 @@ class ManyKeys(WithOwnNodes):
         def assume(number):
             return key_in(sts.assume_role(**ANY_ROLE, Policy=document(statement("Allow", "*", f"tables/{number}/*"))))
 
-        state = lambda: (node.status()["root"], node.ask("GET", "/-/keys"))
-        before, commits = state(), node.metric("commits_total")
+        listed, records, commits = node.ask("GET", "/-/keys"), record_count(node), node.metric("commits_total")
         keys = [assume(number) for number in range(10_000)]
-        self.assertEqual((len({key[0] for key in keys}), state()), (10_000, before))
+        self.assertEqual((len({key[0] for key in keys}), node.ask("GET", "/-/keys")), (10_000, listed))
+        self.assertLessEqual(record_count(node) - records, 1, "only the audit trail may begin a batch")
         # Neither of those would show a hidden key in the ledger. Only the signer and background jobs may have committed.
         self.assertLess(node.metric("commits_total") - commits, 100)
         for key, expected in (keys[0], ["ok", "AccessDenied"]), (keys[9999], ["AccessDenied", "ok"]):
