@@ -92,6 +92,9 @@ pub struct ImportArgs {
     /// mode
     #[arg(long)]
     yes: bool,
+    /// Do not ask before repeating an import that has ended, which can replace or delete its files
+    #[arg(long)]
+    reopen: bool,
     /// Continue an import that began under another URL of the same server
     #[arg(long)]
     same_source: bool,
@@ -129,6 +132,10 @@ struct Import<'a> {
     allows_public_writes: bool,
     /// Whether the user has agreed to copy object locks.
     may_lock: Cell<bool>,
+    /// Whether any import that has ended may be repeated without a question.
+    may_reopen_all: bool,
+    /// The buckets whose ended imports the user has agreed to repeat, in answer to a question.
+    reopened_buckets: RefCell<BTreeSet<String>>,
     /// Whether the user has asked for the last pass.
     is_ending: Cell<bool>,
     bar: ProgressBar,
@@ -166,6 +173,8 @@ pub(crate) async fn run(screen: &Screen, arguments: ImportArgs) -> Outcome {
         is_same_source: arguments.same_source,
         allows_public_writes: arguments.public_writes,
         may_lock: Cell::new(arguments.yes || arguments.dry_run),
+        may_reopen_all: arguments.reopen || arguments.dry_run,
+        reopened_buckets: RefCell::default(),
         is_ending: Cell::new(false),
         bar: screen.bar("import", None),
         warnings: RefCell::default(),
@@ -258,21 +267,57 @@ impl Import<'_> {
             )));
         }
 
-        for name in names {
-            let bucket = self.source.bucket(&name).await.map_err(|error| {
-                CommandError::Failed(format!("{}: {}", printable(&name), error.text))
+        for name in &names {
+            let bucket = self.source.bucket(name).await.map_err(|error| {
+                CommandError::Failed(format!("{}: {}", printable(name), error.text))
             })?;
-            match self.check_existing(&name, network).await {
+            match self.check_existing(name, network).await {
                 Ok(()) => {}
                 // A dry run goes on, to show what `--merge` would do.
                 Err(CommandError::Usage(why)) if is_dry_run => {
-                    self.report_loss(&name, &format!("the import would not start, because {why}"));
+                    self.report_loss(name, &format!("the import would not start, because {why}"));
                 }
                 Err(error) => return Err(error),
             }
-            self.check_consent(&bucket, network.imports.get(&name))
+            self.check_consent(&bucket, network.imports.get(name))
                 .await?;
         }
+        self.check_reopening(&names, network)
+    }
+
+    /// Fails if the import into any of the buckets `names` has ended, unless the user agrees to
+    /// repeat it. The copies are live data by then, and the source may have been cleaned up.
+    ///
+    /// A run without `--follow` asks too. It replaces files, and if it is interrupted, the next run
+    /// cannot tell that the import had ended.
+    fn check_reopening(
+        &self,
+        names: &[String],
+        network: &ImportsResponse,
+    ) -> Result<(), CommandError> {
+        let mut reopened = self.reopened_buckets.borrow_mut();
+        let mut ended = Vec::new();
+        for name in names {
+            let state = network.imports.get(name);
+            if state.is_some_and(|state| !state.is_running) && !reopened.contains(name) {
+                ended.push(name.clone());
+            }
+        }
+        if ended.is_empty() || self.may_reopen_all {
+            return Ok(());
+        }
+
+        let warning = printable(&format!(
+            "The import into {} has ended. Repeating it replaces the files that have changed at \
+             the old server, and with --follow DELETES those that are gone there.",
+            ended.join(", ")
+        ));
+        if !self.screen.confirm(&format!("{warning} Repeat it?")) {
+            return Err(CommandError::Usage(format!(
+                "{warning} Add --reopen to repeat it, or choose other buckets with --bucket"
+            )));
+        }
+        reopened.extend(ended);
         Ok(())
     }
 
@@ -489,6 +534,7 @@ impl Import<'_> {
         let network = fetch_imports(&self.client).await?;
         let old_state = network.imports.get(name).cloned();
         self.check_consent(source, old_state.as_ref()).await?;
+        self.check_reopening(&[name.to_owned()], &network)?;
         if !target.is_dry_run {
             self.check_existing(name, &network).await?;
         }

@@ -70,7 +70,7 @@ class Run:
     def __init__(self, source, target, flags, fault=None, at=None):
         self.fault, self.at, self.requests, self.lock = fault, at, [], threading.Lock()
         source.run = target.run = self
-        command = [Node.binary, "import", source.url, "--node", target.url, "--yes", "--transfers=1", *flags]
+        command = [Node.binary, "import", source.url, "--node", target.url, "--yes", "--reopen", "--transfers=1", *flags]
         variables = REMOTE | {"HOME": FOLDER, "GOSSIP_CDN_ROOT_KEY": KEY, "GOSSIP_CDN_ROOT_SECRET": SECRET}
         with self.lock:
             self.process = subprocess.Popen(command, env=variables, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)

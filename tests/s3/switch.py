@@ -439,7 +439,7 @@ class Minio(WithMinio):
         for flags in ["--dry-run"], []:
             self.assertIn("--public-writes", node.command("import", self.url, *flags, **REMOTE).stdout)
         self.assertEqual(statuses(), [200, 401])
-        node.output("import", self.url, "--public-writes", **REMOTE)
+        node.output("import", self.url, "--public-writes", "--reopen", **REMOTE)
         self.assertEqual(statuses(), [200, 201])
 
     def test_a_dry_run_lists_the_keys_and_the_policies_that_the_node_refuses(self):
@@ -502,7 +502,7 @@ class Minio(WithMinio):
         for flags in ["--dry-run"], []:
             self.assertIn("MinIO does not list", node.command("import", self.url, *flags, **REMOTE).stderr)
         self.say("mc", "mv", "old/one/a", "old/one/renamed")
-        node.command("import", self.url, **REMOTE)
+        node.command("import", self.url, "--reopen", **REMOTE)
         self.assertEqual(node.s3.get_object(Bucket="one", Key="a/b")["Body"].read(), b"a/b")
 
     def test_a_network_is_restored_from_its_encrypted_backup(self):

@@ -90,7 +90,7 @@ class AnySource:
     """The tests that hold for every kind of source. `self.old` is a client of the one at `self.source_url`."""
 
     def run_import(self, code, *flags, url=None):
-        ended = self.a.command("import", url or self.source_url, "--bucket", self.bucket, *flags, **REMOTE)
+        ended = self.a.command("import", url or self.source_url, "--bucket", self.bucket, "--reopen", *flags, **REMOTE)
         self.assertEqual(ended.returncode, code, ended.stdout + ended.stderr)
         return ended.stdout + ended.stderr
 
@@ -98,7 +98,7 @@ class AnySource:
         """Checks that a dry run changes nothing, and lists what the import then does. Returns that list."""
         node = node or self.a
         state = lambda: [node.ask("GET", path) for path in ("/-/setup", "/-/imports", f"/-/imports/{self.bucket}")]
-        run = lambda *more: node.command("import", self.source_url, "--bucket", self.bucket, "--yes", *flags, *more, **REMOTE)
+        run = lambda *more: node.command("import", self.source_url, "--bucket", self.bucket, "--yes", "--reopen", *flags, *more, **REMOTE)
         before, dry = state(), run("--dry-run")
         self.assertEqual(state(), before)
         real = run()
@@ -280,7 +280,7 @@ class Import(AnySource, WithBucket):
         source().output("bucket", "set", self.bucket, "--ignore-acls", "true")
 
     def follow(self, *flags):
-        following = Following(self.a, source().url, "--bucket", self.bucket, "--yes", *flags)
+        following = Following(self.a, source().url, "--bucket", self.bucket, "--yes", "--reopen", *flags)
         self.addCleanup(following.kill)
         following.catch_up()
         return following
@@ -378,6 +378,21 @@ class Import(AnySource, WithBucket):
         self.assertIn("--follow would remove it", self.run_import(1))
         self.assertIn("--same-source", self.run_import(2, url=source().url.replace("127.0.0.1", "localhost")))
         self.assertEqual(self.keys(), ["key"])
+
+    def test_an_import_that_has_ended_deletes_nothing_unless_it_is_reopened(self):
+        self.put(self.old, "key")
+        self.run_import(0)
+        self.old.delete_object(**self.at)
+        # The flags that a first run may need do not confirm a second one.
+        flags = ["--bucket", self.bucket, "--yes", "--merge", self.bucket]
+        mistake = Following(self.a, self.source_url, *flags)
+        self.addCleanup(mistake.kill)
+        mistake.catch_up()
+        self.assertEqual((mistake.process.poll(), self.keys()), (2, ["key"]))
+        self.assertRegex(mistake.log.read_text(), f"{self.bucket} has ended.*--reopen")
+        self.assertEqual(self.a.command("import", self.source_url, *flags, **REMOTE).returncode, 2)
+        self.assertFalse(self.a.ask("GET", "/-/imports")["imports"][self.bucket]["is_running"])
+        self.assertEqual((self.follow().end()[0], self.keys()), (0, []))
 
     def test_lifecycle_rules_and_events_wait_for_the_end(self):
         receiver = Receiver(self.a, self.bucket)
