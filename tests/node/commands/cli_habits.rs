@@ -179,3 +179,19 @@ fn drain_takes_the_name_of_another_node() {
     assert_eq!(draining(), [false; 3]);
     command(first, "member drain node4", 3);
 }
+
+#[test]
+fn revoking_an_admin_warns_that_it_could_read_the_links_of_others() {
+    let _world = virtual_time();
+    let node = filled();
+    for (may, is_warned) in [("admin", true), ("admin:shop", false), ("read", false)] {
+        command(&node, &format!("key create anna --may {may}"), 0);
+        let said = command(&node, "key revoke anna", 0).said;
+        assert_eq!(said.contains("share revoke"), is_warned, "{may}: {said}");
+        assert_eq!(
+            said.contains("had the admin right, so"),
+            is_warned,
+            "{said}"
+        );
+    }
+}
