@@ -79,7 +79,7 @@ export const files = {
   removeFolders: 'A folder is deleted with everything in it.', removed: (what) => `Deleted ${what}.`, undo: 'Undo',
   rename: 'Rename', renameTitle: (name) => `Rename ${name}`, newName: 'New name',
   move: 'Move', moveTitle: (number) => `Move ${plural(number, 'item', 'items')}`, moveTo: (bucket) => `Folder in ${bucket} (empty for its top)`,
-  linksEnd: 'Links to the old name stop working. Everybody who may read the new place can read what you move there.',
+  linksStay: 'Shared links stay with the old name, and upload links still take files there. Revoke them under Links, and share the new name. Everybody who may read the new place can read what you move there.',
   badName: 'A name must not be empty, “.” or “..”.', intoItself: 'A folder cannot be moved into itself.',
   inConflict: (key) => `${key} has concurrent versions. Choose one of them under Conflicts first.`,
   taken: (key) => `${key} exists already. Choose another name, or delete that file first.`,

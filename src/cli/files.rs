@@ -12,6 +12,7 @@ pub(crate) mod exclusions;
 pub(crate) mod inspect;
 pub(crate) mod key_ref;
 pub(crate) mod list;
+mod moved_links;
 pub(crate) mod pages;
 pub(crate) mod remove;
 mod sides;

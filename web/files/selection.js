@@ -61,7 +61,7 @@ export function selection(draw, reload) {
 
   function rename(entry) {
     const name = h('input', { required: true, value: entry.key.slice(folderOf(entry).length).replace(/\/$/, '') });
-    asked(texts.renameTitle(entry.name), [h('label', null, texts.newName, name), h('p', { className: 'soft small' }, texts.linksEnd)], texts.rename,
+    asked(texts.renameTitle(entry.name), [h('label', null, texts.newName, name), h('p', { className: 'soft small' }, texts.linksStay)], texts.rename,
       (signal) => apply([entry], (each, progress) => move(each, folderOf(each) + keyOf(name.value) + suffixOf(each), progress), signal));
     name.select();
   }
@@ -69,7 +69,7 @@ export function selection(draw, reload) {
   function moveAll(entries) {
     const folder = h('input', { value: folderOf(entries[0]) });
     const target = (entry) => (/^[\s/]*$/.test(folder.value) ? '' : `${keyOf(folder.value)}/`) + entry.key.slice(folderOf(entry).length);
-    asked(texts.moveTitle(entries.length), [h('label', null, texts.moveTo(entries[0].bucket), folder), h('p', { className: 'soft small' }, texts.linksEnd)], texts.move,
+    asked(texts.moveTitle(entries.length), [h('label', null, texts.moveTo(entries[0].bucket), folder), h('p', { className: 'soft small' }, texts.linksStay)], texts.move,
       (signal) => apply(current(), (entry, progress) => move(entry, target(entry), progress), signal));
   }
 

@@ -28,6 +28,7 @@ use serde_json::json;
 
 use super::exclusions::{Exclusions, parse_pattern};
 use super::key_ref::KeyRef;
+use super::moved_links::{self, Move};
 use super::sides::{Side, Sides, bucket_path};
 use super::targets::Targets;
 use super::{AT_ONCE, Amount, Operand, announce, resolve_in_own_network};
@@ -562,25 +563,31 @@ impl Copier<'_> {
             }
             Operand::Path(path) => plan_file(client, path, destination).await?,
         };
-        self.perform_all(&plan).await
+        self.perform_all(source, &plan).await
     }
 
     /// Copies or moves all planned files, several at a time. Prints the total even if an error ends
-    /// the command early.
-    async fn perform_all(&self, plan: &[PlannedCopy]) -> Outcome {
+    /// the command early. After a move, names the links that stay with `source`.
+    async fn perform_all(&self, source: &Operand, plan: &[PlannedCopy]) -> Outcome {
         let total_size = plan.iter().map(|copy| copy.size).sum();
         let bar = self.screen.bar("all files", Some(total_size));
         let mut results = stream::iter(plan)
-            .map(|copy| self.perform(copy))
+            .map(|copy| async move { (copy, self.perform(copy).await) })
             .buffer_unordered(AT_ONCE);
         let mut tally = Tally::default();
         let mut total = Amount::default();
         let mut fatal_error = None;
-        while let Some(result) = results.next().await {
+        let mut moves = Vec::new();
+        while let Some((copy, result)) = results.next().await {
             match result {
                 Ok(size) => {
                     total.add(size);
                     bar.inc(size);
+                    if self.originals == Originals::Delete
+                        && let Source::Object(from) = &copy.source
+                    {
+                        moves.push(Move { from, to: &copy.to });
+                    }
                 }
                 // `go_on` prints and records the error, and returns it only if it is fatal.
                 Err(error) => fatal_error = tally.go_on(self.screen, Err(error)).err(),
@@ -598,10 +605,13 @@ impl Copier<'_> {
             Originals::Delete => "moved",
         };
         self.screen.note(&format!("{verb} {total}"));
-        match fatal_error {
-            Some(error) => Err(error),
-            None => Ok(tally),
+        if let Some(error) = fatal_error {
+            return Err(error);
         }
+        if let Operand::Path(path) = source {
+            moved_links::note(self.screen, self.client, path, &moves).await;
+        }
+        Ok(tally)
     }
 
     /// Copies or moves one file, and returns its size.

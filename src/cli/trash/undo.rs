@@ -71,7 +71,7 @@ async fn describe_access(client: &Client) -> Option<&'static str> {
 
 /// Quotes `text` so that a shell reads it as one word. Characters that must not reach a terminal
 /// are escaped.
-fn shell_word(text: &str) -> String {
+pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:".contains(&byte);
     if text.bytes().all(is_plain) {
         return text.to_owned();

@@ -195,3 +195,43 @@ fn revoking_an_admin_warns_that_it_could_read_the_links_of_others() {
         );
     }
 }
+
+#[test]
+fn a_move_names_the_links_that_stay_behind_and_how_to_replace_them() {
+    let _world = virtual_time();
+    let node = filled();
+    node.write("/shop/docs2/c.txt", b"third");
+    let share = |arguments: &str| {
+        let link = command(&node, &format!("share {arguments} --json"), 0).json();
+        link["id"].as_str().unwrap().to_owned()
+    };
+    let affected = ["shop/docs/ --upload 1MiB --read", "shop/docs/a.txt"].map(share);
+    let unaffected = ["shop/", "shop/docs2/"].map(share);
+    let said = command(&node, "cp -r shop/docs shop/copy", 0).said;
+    assert!(!said.contains("link"), "{said}");
+
+    let said = command(&node, "mv -r shop/docs shop/new", 0).said;
+    assert!(affected.iter().all(|id| said.contains(id)), "{said}");
+    assert!(!unaffected.iter().any(|id| said.contains(id)), "{said}");
+    assert!(
+        said.contains("shop/docs/, and still takes uploads"),
+        "{said}"
+    );
+    assert!(
+        said.contains("share shop/new/ --upload 1048576B --read"),
+        "{said}"
+    );
+    for line in said.lines() {
+        if let Some(advice) = line.strip_prefix("  gossip-cdn ") {
+            command(&node, advice, 0);
+        }
+    }
+    let links = command(&node, "share ls --json", 0).json();
+    let links = links["links"].as_array().unwrap();
+    let mut paths = Vec::from_iter(links.iter().map(|link| link["path"].as_str().unwrap()));
+    paths.sort_unstable();
+    assert_eq!(
+        paths,
+        ["/shop/", "/shop/docs2/", "/shop/new/", "/shop/new/a.txt"]
+    );
+}
