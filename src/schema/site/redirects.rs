@@ -525,6 +525,17 @@ mod tests {
     }
 
     #[test]
+    fn a_status_in_place_of_the_target_is_refused() {
+        for line in ["/setup/guide/install 301", "/a 200!", "/a id=:id 404"] {
+            let error = Rule::parse(line).unwrap_err();
+            assert!(error.contains("the target is missing"), "{line}: {error}");
+        }
+        for line in ["/a /301", "/a 2024", "/a 404.html 404"] {
+            assert!(Rule::parse(line).is_ok(), "{line}");
+        }
+    }
+
+    #[test]
     fn a_line_that_is_not_understood_is_refused_with_its_number() {
         let first_line = |text: &str| {
             let mut remarks = Vec::new();

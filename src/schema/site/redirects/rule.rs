@@ -325,8 +325,16 @@ fn has_scheme(to: &str) -> bool {
 }
 
 /// Percent-encodes the control and non-ASCII characters of a target, and adds a missing first slash
-/// to a path. Fails for a URL with an unsupported scheme.
+/// to a path. Fails for a URL with an unsupported scheme, and for a status in place of the target.
 fn parse_target(to: &str) -> Result<String, String> {
+    let status = to.strip_suffix('!').unwrap_or(to);
+    if status.len() == 3 && matches!(status.parse::<u16>(), Ok(100..=599)) {
+        return Err(format!(
+            "the target is missing before the status {status}; add it, or write /{status} if you \
+             mean that path"
+        ));
+    }
+
     let encoded = utf8_percent_encode(to, CONTROLS);
     if has_scheme(to) || to.starts_with('/') {
         return Ok(encoded.to_string());
