@@ -83,6 +83,12 @@ pub(crate) async fn purge(
             format!("No site with an origin has the name {host}. See `gossip-cdn site ls`.");
         return Err(Error::NotFound("no-origin", detail).into());
     };
+    if let Some(domain) = sites.redirect_target(&host) {
+        let detail = format!(
+            "Nothing was purged, because {host} only redirects to {domain}. Use that in the URL."
+        );
+        return Err(bad_query(detail).into());
+    }
     let target = query.target(&host, &cached_path)?;
     Ok(uncached_json(worker.purge(vec![target]).await))
 }

@@ -143,6 +143,16 @@ impl Sites {
         Some(site.cached_path(&name, path))
     }
 
+    /// Returns the domain to which `host` redirects, if it is in the `redirect_from` of a site.
+    pub fn redirect_target(&self, host: &str) -> Option<String> {
+        let name = self.records.find(|| Some(host.to_owned()))?;
+        let settings = &name.record.settings;
+        if !settings.redirect_from.contains(&name.host) {
+            return None;
+        }
+        settings.main_domain().map(str::to_owned)
+    }
+
     /// Takes the signature and the cookies of logins out of a request under the name of a site.
     /// Call this before anything else reads the request, and then serve it with [`Visit`].
     pub fn receive(&self, request: &mut ServiceRequest, name: &SiteName) {

@@ -6,6 +6,7 @@ use gossip_cdn_cluster::{Node, Start, eventually, send_raw};
 use gossip_cdn_world::net::TcpStream;
 
 use super::origin::{NAME, Origin, get, network_with, node_with};
+use crate::commands::cli::run;
 use crate::virtual_time;
 
 /// Returns the file of a site in front of `origin`, with these entries in `purge_from`.
@@ -179,4 +180,15 @@ fn an_open_node_that_others_can_reach_lets_nobody_name_addresses() {
     node.server.url = node.server.url.replace("0.0.0.0", "127.0.0.1");
     let answer = node.put_site("www", "domains = ['a.test']\npurge_from = ['0.0.0.0/0']");
     assert!(answer.problem(409).contains("open node"));
+}
+
+#[test]
+fn the_command_refuses_a_name_that_only_redirects_and_names_the_domain() {
+    let _world = virtual_time();
+    let (origin, _) = Origin::with_versions();
+    let node = node_with(&purged_by(&origin, "'127.0.0.0/8'"));
+    let refused = run(&node.url(""), &["purge", "https://example.org/p/1"]).expect(1);
+    let advice = format!("only redirects to {NAME}");
+    assert!(refused.said.contains(&advice), "{}", refused.said);
+    run(&node.url(""), &["purge", &format!("https://{NAME}/p/1")]).expect(0);
 }
