@@ -99,8 +99,8 @@ pub struct Client {
     pub node: NodeUrl,
     key: Option<Key>,
     channel: Channel,
-    /// Passes a confirmation from [`Self::send_with_retries`] to [`Self::write`], through the caller's
-    /// closure that builds the request.
+    /// Passes a confirmation from [`Self::send_with_retries`] to [`Self::write`], through the
+    /// caller's closure that builds the request.
     confirmation: Rc<Cell<Option<String>>>,
     /// Why the admin key of a node on this machine is not used.
     #[doc(hidden)]

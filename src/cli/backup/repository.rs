@@ -73,7 +73,8 @@ impl Repository {
     /// Makes one attempt to download an object, and stops reading once it exceeds [`MAX_OBJECT`].
     /// Fails if the result does not have the announced length.
     async fn get_once(&self, name: &str) -> Result<Bytes, S3Error> {
-        let (query, headers) = (&[], &[]);
+        let query = &[];
+        let headers = &[];
         let mut response = self
             .server
             .send(Method::Get, &self.path(name), query, headers, Bytes::new())

@@ -196,7 +196,7 @@ async fn send_step(
             .write(Method::POST, "/-/trash/restore")
             .send_json(request)
     };
-    // `Client::send_with_retries` retries, but its error hides the status that shows a full node. So the
+    // The error of `Client::send_with_retries` hides the status that shows a full node. So the
     // first attempt is made without it.
     let response = client.answer(send()).await?;
     let response = match response.status() {

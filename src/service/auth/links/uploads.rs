@@ -134,7 +134,7 @@ impl Service {
         // move the file out of what a policy denies.
         self.blobs.authorize_upload(author, Some(&object))?;
         object.key = self.key_for_link_upload(&object, folder, may_read, visit)?;
-        check_names(&object.key[folder.len()..])?;
+        check_names(object.key.strip_prefix(folder).unwrap_or(&object.key))?;
         object.validate().map_err(Error::Object)?;
 
         // Count the arriving bytes against the quotas of the link and of the bucket.
@@ -310,7 +310,8 @@ impl Service {
     /// Returns whether a file has the name of one of the folders between `folder` and `key`.
     fn is_below_file(&self, bucket: &str, folder: &str, key: &str) -> Result<bool, Error> {
         for (end, _) in key.match_indices('/') {
-            if end > folder.len() && self.buckets.object(bucket, &key[..end])?.is_some() {
+            let (parent, _) = key.split_at(end);
+            if end > folder.len() && self.buckets.object(bucket, parent)?.is_some() {
                 return Ok(true);
             }
         }
@@ -429,7 +430,8 @@ fn key_of_visit(key: &str, folder: &str, may_read: bool, visit: &[u8]) -> String
         let (parent, name) = key.split_at(key.len() - base_name(key).len());
         format!("{parent}{digits:.6}-{name}")
     } else {
-        format!("{folder}upload-{digits:.12}/{}", &key[folder.len()..])
+        let path = key.strip_prefix(folder).unwrap_or(key);
+        format!("{folder}upload-{digits:.12}/{path}")
     }
 }
 
