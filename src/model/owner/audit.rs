@@ -31,7 +31,7 @@ pub struct AuditBatch {
     pub id: Uuid,
     /// The part of the trail to which the entries belong.
     pub section: Section,
-    /// The time of the latest entry.
+    /// The time of the latest entry. It can be later if the writer lacked the network's time.
     pub last: WallTime,
     /// The length of the lines before their compression, in bytes.
     pub bytes: u32,

@@ -98,6 +98,22 @@ fn a_revocation_at_a_lone_node_is_recorded_before_it_is_acknowledged_and_a_crash
 }
 
 #[test]
+fn a_change_under_a_clock_that_is_years_behind_outlasts_its_correction() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let key = node.issue(&["read"]);
+    let two_years = 730 * 24 * 3600 * 1000;
+    node.machine().set_clock_offset(-two_years);
+    sleep(Duration::from_secs(5));
+    node.revoke(&key);
+
+    node.machine().set_clock_offset(0);
+    sleep(Duration::from_mins(3));
+    let revocation = format!("DELETE /-/keys/{}", key_id(&key));
+    assert!(column(&entries(&node, ""), "action").contains(&revocation));
+}
+
+#[test]
 fn a_flood_of_refused_requests_is_counted_and_not_listed() {
     let _world = virtual_time();
     let node = Node::locked();

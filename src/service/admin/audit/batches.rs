@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use gossip_cdn_platform::clock;
 use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::condition::Change;
 use gossip_cdn_protocol::model::encryption::Keyring;
 use gossip_cdn_protocol::model::owner::OwnerId;
@@ -34,6 +35,8 @@ pub(super) struct OpenBatch {
     id: Uuid,
     /// When it was begun, in milliseconds; `None` before the first entry.
     begun: Option<u64>,
+    /// The earliest time that it may state as that of its last entry, in milliseconds.
+    earliest_date: u64,
     lines: String,
     /// Whether some of the lines are not on the disk yet.
     is_unsaved: bool,
@@ -76,6 +79,7 @@ impl Blobs {
             let is_old = |begun: u64| now.abs_diff(begun) > MAX_AGE;
             let needs_new_batch = open.lines.len() >= FULL || open.begun.is_none_or(is_old);
             if needs_new_batch && !open.is_unsaved {
+                open.earliest_date = self.earliest_date_of_new_batch().await?;
                 open.id = Uuid::from_bytes(clock::random_bytes().map_err(Error::internal)?);
                 open.begun = Some(now);
                 open.lines.clear();
@@ -86,6 +90,18 @@ impl Blobs {
             open.is_unsaved = false;
         }
         Ok(())
+    }
+
+    /// Returns the date of the newest batch if this node lacks the network's time, and else 0.
+    ///
+    /// The node's own clock may be years behind. A batch with its date would expire as soon as that
+    /// clock is corrected.
+    async fn earliest_date_of_new_batch(&self) -> Result<u64, Error> {
+        if self.driver.reached_time().is_some() {
+            return Ok(0);
+        }
+        let latest_first = self.batches().await?;
+        Ok(latest_first.first().map_or(0, |batch| batch.last.0))
     }
 
     /// Moves waiting lines of `section` into `open`, until that is full or none is left. Returns
@@ -120,7 +136,7 @@ impl Blobs {
         let batch = AuditBatch {
             id,
             section,
-            last: self.driver.now(),
+            last: self.driver.now().max(WallTime(open.earliest_date)),
             bytes: u32::try_from(open.lines.len()).map_err(Error::internal)?,
             lines: self.encryption.keyring()?.encrypt(blob, &lines)?,
         };
