@@ -175,6 +175,10 @@ impl Policies {
             return;
         }
         actor.expect(&source.is_valid, &reply, Freshness::Access, |is| *is);
+        if may_have_wrong_time(actor, &reply) {
+            // Nobody knows when this key expires.
+            return;
+        }
         let days = [first_day, actor.swarm.today.get()];
         self.holders.lock().push(Arc::new(Holder {
             sender: credentials::holder_in(&reply),
@@ -232,7 +236,9 @@ impl Policies {
         // Only the HTTP API counts, because S3 also refuses a signature if a clock is wrong.
         let is_refusal = matches!(reply.status(), 401 | 403) && !reply.json().is_null();
         let temporary = holder.temporary.as_ref();
-        let has_expired = temporary.is_some_and(|it| it.days[0] < actor.swarm.today.get());
+        let has_expired = temporary.is_some_and(|it| {
+            it.days[0] < actor.swarm.today.get() || may_have_wrong_time(actor, reply)
+        });
         rights.extend(temporary.map(|it| &it.is_known));
         let may_lack = |right: &&Register<bool>| {
             let possible = actor.possible(right, reply.span, Freshness::Local);
@@ -245,6 +251,16 @@ impl Policies {
             actor.fail(&holder.source.name, text);
         }
     }
+}
+
+/// Returns whether the node that gave `reply` may have gone by a wrong clock of its own. It does so
+/// only if no majority of other clocks can correct it.
+fn may_have_wrong_time(actor: &Actor, reply: &Reply) -> bool {
+    let span = reply.span;
+    let timeline = actor.swarm.timeline.lock();
+    let may_lack_majority =
+        actor.swarm.shape.nodes <= 2 || timeline.had_outage(span.began, span.ended);
+    may_lack_majority && timeline.had_wrong_clock(span.node, span.began, span.ended)
 }
 
 impl Hole {

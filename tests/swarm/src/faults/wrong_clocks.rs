@@ -22,10 +22,14 @@ impl Feature for WrongClocks {
         };
 
         actor.begin_fault(format!("the clock of {node} is {} s ahead", error / 1000));
+        let now = actor.swarm.now();
+        actor.swarm.timeline.lock().begin_wrong_clock(node.id, now);
         node.clock_error.set(error);
         actor.set_clocks();
         actor.pause(10..=40);
         node.clock_error.set(0);
         actor.set_clocks();
+        let now = actor.swarm.now();
+        actor.swarm.timeline.lock().end_wrong_clock(node.id, now);
     }
 }

@@ -45,6 +45,8 @@ pub(crate) struct Timeline {
     periods: Vec<Period>,
     /// The nodes whose data is gone. Each has an outage that never ends.
     destroyed: BTreeSet<NodeId>,
+    /// When the clock of a node was wrong. The end is `None` while it lasts.
+    wrong_clocks: Vec<(NodeId, Time, Option<Time>)>,
 }
 
 impl Timeline {
@@ -66,6 +68,29 @@ impl Timeline {
     pub(crate) fn destroy(&mut self, node: NodeId, now: Time) {
         self.begin(node, Outage::Away, now);
         self.destroyed.insert(node);
+    }
+
+    pub(crate) fn begin_wrong_clock(&mut self, node: NodeId, now: Time) {
+        self.wrong_clocks.push((node, now, None));
+    }
+
+    pub(crate) fn end_wrong_clock(&mut self, node: NodeId, now: Time) {
+        for (_, _, end) in self.wrong_clocks.iter_mut().filter(|it| it.0 == node) {
+            end.get_or_insert(now);
+        }
+    }
+
+    /// Returns whether the clock of `node` was wrong between those times.
+    pub(crate) fn had_wrong_clock(&self, node: NodeId, from: Time, until: Time) -> bool {
+        self.wrong_clocks.iter().any(|&(id, began, end)| {
+            id == node && began <= until && end.is_none_or(|end| from <= end)
+        })
+    }
+
+    /// Returns whether any node had an outage between those times, or shortly before.
+    pub(crate) fn had_outage(&self, from: Time, until: Time) -> bool {
+        let mut periods = self.periods.iter();
+        periods.any(|period| period.overlaps(from, until))
     }
 
     pub(crate) fn is_destroyed(&self, node: NodeId) -> bool {
