@@ -317,7 +317,7 @@ fn a_form_keeps_what_it_does_not_show_and_overwrites_no_other_change() {
         plain: false,
     });
     let mut lifecycle = json!([{
-        "id": "odd", "form": "and", "prefix": "", "tags": [["a", " b\n"]], "larger_than": 1025,
+        "id": "odd", "form": "and", "prefix": "", "tags": [["a", " b "]], "larger_than": 1025,
         "date": 4_102_444_800_000_u64, "removes_markers": false,
     }]);
     let mut events =
