@@ -89,7 +89,9 @@ def await_ready(nodes):
 def await_content(nodes):
     """Waits until all files have their copies or shards."""
     for node in nodes:
-        wait_until(f"the doctor of {node} is content", lambda: node.command("doctor").returncode == 0, pause=0.5)
+        # The command compares its own clock with the node's.
+        clock = {name: value for name, value in node.environment.items() if name in ahead_by(0)}
+        wait_until(f"the doctor of {node} is content", lambda: node.command("doctor", **clock).returncode == 0, pause=0.5)
 
 
 def answer_of(node, path, headers):
