@@ -44,7 +44,27 @@ pub(super) fn add_what_minio_implies(statement: &mut Value) {
 
 /// Returns `policy` with `name` in place of `${aws:username}`. A service account needs this: at
 /// MinIO, that variable is the name of the account's user, and not the account's id.
+///
+/// Fails if the policy depends on the name in another way, such as by a condition key. A node would
+/// test the account's id there, so a `Deny` for the user would no longer apply.
 pub(super) fn for_user(policy: &Policy, name: &str) -> Result<Policy, String> {
+    const VARIABLE: &str = "${aws:username}";
+
+    let mut text = policy.text().to_owned();
+    if text.contains(VARIABLE) {
+        text = text.replace(VARIABLE, &escape(name)?);
+    }
+    if text.to_ascii_lowercase().contains("aws:username") {
+        return Err(
+            "tests aws:username, which at a node would be the account's id and not its user's name"
+                .to_owned(),
+        );
+    }
+    Policy::of_key(&text)
+}
+
+/// Returns the pattern that matches exactly the user's `name`.
+fn escape(name: &str) -> Result<String, String> {
     let mut literal = String::new();
     for character in name.chars() {
         match character {
@@ -55,7 +75,7 @@ pub(super) fn for_user(policy: &Policy, name: &str) -> Result<Policy, String> {
             _ => literal.push(character),
         }
     }
-    Policy::of_key(&policy.text().replace("${aws:username}", &literal))
+    Ok(literal)
 }
 
 /// Adds to a JSON `list` of texts, or to a single text, what `implied` returns for each of them.
@@ -110,5 +130,27 @@ mod tests {
         );
         assert_eq!(adapted.text(), expected.to_string());
         assert!(for_user(&adapted, "a*").unwrap().text().contains("a${*}/*"));
+    }
+
+    #[test]
+    fn a_service_account_is_refused_if_a_condition_tests_its_users_name() {
+        let statement = json!({
+            "Effect": "Deny", "Action": "s3:*", "Resource": "arn:aws:s3:::box/*",
+            "Condition": {"StringEquals": {"aws:username": "ann"}},
+        });
+        let policy = adapt(&json!({ "Statement": [statement] })).unwrap();
+        let why = for_user(&policy, "ann").unwrap_err();
+        assert!(why.contains("tests aws:username"), "{why}");
+    }
+
+    #[test]
+    fn a_users_name_matters_only_to_a_policy_that_uses_it() {
+        let policy = |resource| {
+            let statement = json!({"Effect": "Allow", "Action": "s3:*", "Resource": resource});
+            adapt(&json!({ "Statement": [statement] })).unwrap()
+        };
+        let plain = policy("arn:aws:s3:::box/*");
+        assert_eq!(for_user(&plain, "staff/ann"), Ok(plain));
+        assert!(for_user(&policy("arn:aws:s3:::box/${aws:username}/*"), "staff/ann").is_err());
     }
 }
