@@ -293,7 +293,8 @@ async fn remove(screen: &Screen, RmArgs { site, connection }: RmArgs) -> Outcome
     let client = connection.admin().await?;
     let rollout = client.change(Method::DELETE, &path_of(&site)).await?;
     screen.note(&format!(
-        "the site is removed; its bucket stays until `gossip-cdn bucket rm -r {site}`"
+        "the site is removed, with its names, rules and passwords; its bucket keeps all files, \
+         releases and previews until `gossip-cdn bucket rm -r {site}`"
     ));
     Ok(report_rollout(screen, &rollout))
 }

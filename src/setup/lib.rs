@@ -32,7 +32,9 @@ use gossip_cdn_schema::setup::webhooks::WebhookRequest;
 use gossip_cdn_schema::site::admin::HostsChange;
 use gossip_cdn_service::admin::access_logs::prepare_target;
 use gossip_cdn_service::admin::audit::AuditEntry;
-use gossip_cdn_service::admin::consequences::{Consent, Consequence, Naming, compare};
+use gossip_cdn_service::admin::consequences::{
+    Consent, Consequence, NamedReleases, Naming, compare,
+};
 use gossip_cdn_service::auth::{KeyRequest, Principal};
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::readiness::joining::Duty;
@@ -531,7 +533,8 @@ impl<'a> Plan<'a> {
         let change = |config: &mut BucketConfig| self.configure(name, config);
         let mut consequences = self.service.buckets.preview(name, change).await?;
         if let Some(site) = self.setup.sites.get(name) {
-            consequences.extend(self.service.side_effects_of_site(name, site).await?);
+            let named = NamedReleases::Nothing;
+            consequences.extend(self.service.side_effects_of_site(name, site, named).await?);
         }
         self.consequences.extend(consequences);
 

@@ -14,5 +14,6 @@ mod names;
 mod private_files;
 mod proxies;
 mod releases;
+mod removal;
 mod rules;
 mod signatures;

@@ -22,7 +22,7 @@ export const sites = {
   urls: (name) => `Address of the origin “${name}”, and of its backups`, editFile: 'Edit the site file', file: 'All settings, origins and rules, as TOML',
   changed: 'Somebody has changed this site in the meantime. Close this dialog, and edit it again.',
   saved: (confirmed, others) => `Saved, and served by ${confirmed} of ${plural(confirmed + others, 'node', 'nodes')}.`,
-  remove: 'Remove the site', removeTitle: (name) => `Remove ${name}?`, removeText: 'Its host names stop working, and its settings are gone. Its bucket stays.',
+  remove: 'Remove the site', removeTitle: (name) => `Remove ${name}?`, removeText: 'Its host names stop working, and its settings are gone. Its bucket stays, with all releases and previews.',
   path: 'Path or URL', below: 'Include everything with this prefix', purge: 'Purge',
   purged: (confirmed, others) => `Purged at ${confirmed} of ${plural(confirmed + others.length, 'node', 'nodes')}.${others.length ? ` Not confirmed by ${others.join(', ')}.` : ''}`,
 };

@@ -81,6 +81,8 @@ struct SiteUpdate<'a> {
     site: &'a str,
     added_domains: &'a [String],
     removed_domains: &'a [String],
+    /// Whether all earlier releases and previews are deleted before the update is applied.
+    withdraws: bool,
 }
 
 impl SiteUpdate<'_> {
@@ -88,23 +90,35 @@ impl SiteUpdate<'_> {
         !self.added_domains.is_empty() || !self.removed_domains.is_empty()
     }
 
-    /// Fails if the node would refuse this update. Changes nothing.
+    /// Fails if the node would refuse this update, or if the user does not confirm its
+    /// consequences. Changes nothing.
     async fn check(&self, client: &Client) -> Result<(), CommandError> {
-        self.send(client, true).await
+        let parameters = [
+            ("dry_run", Some("true".to_owned())),
+            ("withdrawn", self.withdraws.then(|| "true".to_owned())),
+        ];
+        self.send(client, &parameters).await
     }
 
-    async fn apply(&self, client: &Client) -> Result<(), CommandError> {
-        self.send(client, false).await
+    /// Applies this update after `release` was published. The node is told of that release, so that
+    /// it does not take it for one that an earlier site has left.
+    async fn apply(&self, client: &Client, release: &Release) -> Result<(), CommandError> {
+        let parameters = [("upload", Some(release.upload.to_string()))];
+        self.send(client, &parameters).await
     }
 
-    /// Sends this update to the node. In a dry run, the node only validates it.
-    async fn send(&self, client: &Client, is_dry_run: bool) -> Result<(), CommandError> {
+    /// Sends this update to the node, with further `parameters` in its query.
+    async fn send(
+        &self,
+        client: &Client,
+        parameters: &[(&str, Option<String>)],
+    ) -> Result<(), CommandError> {
         let joined = |names: &[String]| (!names.is_empty()).then(|| names.join(","));
-        let query = [
+        let mut query = vec![
             ("domain", joined(self.added_domains)),
             ("remove_domain", joined(self.removed_domains)),
-            ("dry_run", Some(is_dry_run.to_string())),
         ];
+        query.extend_from_slice(parameters);
         let path = with_query(&path_of(self.site), &query);
         client
             .change::<RolloutResponse>(Method::PATCH, &path)
@@ -166,6 +180,7 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
         site,
         added_domains: &arguments.domain,
         removed_domains: &arguments.remove_domain,
+        withdraws: arguments.withdraw,
     };
     let client = if update.changes_domains() {
         arguments.connection.admin().await?
@@ -183,7 +198,7 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     let published = upload(screen, publication, &build).await?;
     let is_new_site = !bucket.site;
     if is_new_site || update.changes_domains() {
-        update.apply(&client).await?;
+        update.apply(&client, &published.release).await?;
     }
     let rollout = client
         .await_rollout(site, &published.release, preview)

@@ -18,7 +18,7 @@ use gossip_cdn_schema::site::checks::NamesResponse;
 use gossip_cdn_schema::site::{Series, is_preview_name, split_url};
 use gossip_cdn_server::body::Body;
 use gossip_cdn_server::endpoints::Ready;
-use gossip_cdn_service::admin::consequences::Naming;
+use gossip_cdn_service::admin::consequences::{NamedReleases, Naming};
 use gossip_cdn_service::auth::Resource;
 use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
@@ -26,6 +26,7 @@ use gossip_cdn_sites::admission::{admit, check_logins, needs_lock, wrong_site};
 use gossip_cdn_sites::checks::{Checker, Checkup};
 use gossip_cdn_sites::{Rollout, Sites};
 use serde::Deserialize;
+use uuid::Uuid;
 
 use crate::auth::may::{May, MayAdmin, MayCreate, MayReadNode, PartOfBucket, WholeBucket};
 use crate::blobs::upload::content_type;
@@ -65,6 +66,12 @@ pub(crate) struct SiteChange {
     /// Only check the values, and change nothing.
     #[serde(default)]
     dry_run: bool,
+    /// The upload id of the release or the preview that a new site is meant to show. Any other one
+    /// in its bucket needs a confirmation.
+    upload: Option<Uuid>,
+    /// In a dry run, assume that all releases and previews in the bucket will be deleted first.
+    #[serde(default)]
+    withdrawn: bool,
 }
 
 /// What the nodes are to serve.
@@ -276,13 +283,22 @@ pub(crate) async fn put_site(
 ) -> Result<HttpResponse, HttpError> {
     let name = name_for_admin(site, &request)?;
     let settings = read_site(&request, body).await?;
-    update_site(&request, &name, Mode::Save, Naming::File, |current| {
-        if query.new && current.is_some() {
-            let detail = format!("The site {name} exists. Change it with `gossip-cdn site apply`.");
-            return Err(Error::Conflict("site-exists", detail));
-        }
-        Ok(Some(settings.clone()))
-    })
+    let named = NamedReleases::Nothing;
+    update_site(
+        &request,
+        &name,
+        Mode::Save,
+        Naming::File,
+        named,
+        |current| {
+            if query.new && current.is_some() {
+                let detail =
+                    format!("The site {name} exists. Change it with `gossip-cdn site apply`.");
+                return Err(Error::Conflict("site-exists", detail));
+            }
+            Ok(Some(settings.clone()))
+        },
+    )
     .await
 }
 
@@ -320,7 +336,8 @@ pub(crate) async fn change_site(
         Mode::Save
     };
     let encryption = &auth::service_of(&request)?.encryption;
-    update_site(&request, &name, mode, Naming::Settings, |current| {
+    let named = change.named_releases()?;
+    update_site(&request, &name, mode, Naming::Settings, named, |current| {
         let settings = match current {
             Some(stored) => encryption.open_site(&name, stored)?,
             None => SiteSettings::default(),
@@ -358,6 +375,7 @@ pub(crate) async fn remove_site(
         &name,
         Mode::Save,
         Naming::Everything,
+        NamedReleases::Nothing,
         |current| match current {
             Some(_) => Ok(None),
             None => Err(no_site(&name)),
@@ -458,6 +476,19 @@ pub(crate) async fn explain(
 }
 
 impl SiteChange {
+    /// Returns which releases and previews in the site's bucket this change accounts for.
+    fn named_releases(&self) -> Result<NamedReleases, Error> {
+        match (self.upload, self.withdrawn) {
+            (None, false) => Ok(NamedReleases::Nothing),
+            (Some(upload), false) => Ok(NamedReleases::Upload(upload)),
+            (None, true) if self.dry_run => Ok(NamedReleases::AllWithdrawn),
+            (_, true) => {
+                let detail = "`withdrawn` needs `dry_run`, and cannot be combined with `upload`.";
+                Err(Error::Invalid("bad-query", detail.to_owned()))
+            }
+        }
+    }
+
     /// Returns `site` with these changes applied.
     fn apply(&self, mut site: SiteSettings) -> Result<SiteSettings, Error> {
         for name in comma_separated(self.remove_domain.as_deref()) {
@@ -586,6 +617,7 @@ async fn update_site(
     name: &str,
     mode: Mode,
     naming: Naming,
+    named: NamedReleases,
     change: impl Fn(Option<&StoredSite>) -> Result<Option<SiteSettings>, Error>,
 ) -> Result<HttpResponse, HttpError> {
     let service = auth::service_of(request)?;
@@ -610,7 +642,7 @@ async fn update_site(
     let mut consequences = service.buckets.preview(name, configure).await?;
     let bucket = service.buckets.bucket(name)?;
     if let Some(site) = change(bucket.and_then(|bucket| bucket.config.site).as_ref())? {
-        consequences.extend(Box::pin(service.side_effects_of_site(name, &site)).await?);
+        consequences.extend(Box::pin(service.side_effects_of_site(name, &site, named)).await?);
     }
     let consent = auth::consent_with_naming(request, naming);
     service.accept(&consent, consequences)?;

@@ -38,6 +38,7 @@ pub use self::consent::{Consent, Naming};
 pub use self::credentials::{key_fact, link_fact};
 pub use self::grants::GrantFilter;
 pub use self::owner::identity_facts;
+pub use self::site::NamedReleases;
 
 /// One thing that settings say.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,10 +6,33 @@
 use gossip_cdn_protocol::model::bucket::site::{
     FileSource, OriginSettings, SiteRule, SiteSettings,
 };
-use gossip_cdn_schema::site::Series;
+use gossip_cdn_schema::site::{Release, Series};
+use uuid::Uuid;
 
 use super::{Consequence, Effect, Fact, Kind, Topic, server_of};
 use crate::{Error, Service};
+
+/// Which of the releases and previews in a bucket a request accounts for, when its site begins to
+/// show releases. Any other one may be left from an earlier site, whose guards have ended with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NamedReleases {
+    /// The request says nothing about them.
+    Nothing,
+    /// The request is meant to show the release or the preview with this upload id.
+    Upload(Uuid),
+    /// The request is a dry run, and all of them will be deleted before the change is made.
+    AllWithdrawn,
+}
+
+impl NamedReleases {
+    fn includes(self, release: &Release) -> bool {
+        match self {
+            Self::Nothing => false,
+            Self::Upload(upload) => release.upload == upload,
+            Self::AllWithdrawn => true,
+        }
+    }
+}
 
 /// Returns the facts of the site `name`.
 pub(super) fn site_facts(name: &str, site: &SiteSettings) -> Vec<Fact> {
@@ -247,15 +270,18 @@ impl Service {
     /// Returns the side effects of giving the bucket `name` the site settings `site`. Fails if a
     /// new guard would cover a public object.
     ///
-    /// There are two. The passwords of the live release may begin or cease to apply. And undeclared
-    /// host names stop working when the first site gets a host name.
+    /// There are three. The passwords of the live release may begin or cease to apply. Releases and
+    /// previews in the bucket that are not `named` may become public. And undeclared host names
+    /// stop working when the first site gets a host name.
     pub async fn side_effects_of_site(
         &self,
         name: &str,
         site: &SiteSettings,
+        named: NamedReleases,
     ) -> Result<Vec<Consequence>, Error> {
         self.check_guarded_files(name, site).await?;
         let mut consequences = self.changes_of_release_passwords(name, site).await?;
+        consequences.extend(self.exposure_of_releases(name, site, named).await?);
         if !self.sites.has_hosted() && site.names().next().is_some() {
             consequences.push(Consequence {
                 effect: Effect::Ends,
@@ -264,6 +290,47 @@ impl Service {
                 text: "ends the API, public files and links under undeclared host names \
                        (`gossip-cdn host add NAME` keeps one)"
                     .to_owned(),
+            });
+        }
+        Ok(consequences)
+    }
+
+    /// Returns what the new settings `site` expose if the bucket `name` begins to show releases
+    /// with them: the releases and the previews that it has already, unless they are `named`.
+    ///
+    /// Nothing records which guards they once had, so this counts as lifting a guard. It does not
+    /// depend on the site's host names, because adding one later needs no confirmation.
+    async fn exposure_of_releases(
+        &self,
+        name: &str,
+        site: &SiteSettings,
+        named: NamedReleases,
+    ) -> Result<Vec<Consequence>, Error> {
+        let bucket = self.buckets.bucket(name)?;
+        let old_site = bucket.and_then(|bucket| bucket.config.site);
+        let used_releases = old_site.is_some_and(|old_site| old_site.uses_releases());
+        if used_releases || !site.uses_releases() {
+            return Ok(Vec::new());
+        }
+
+        let mut consequences = Vec::new();
+        for (series, noun) in [
+            (Series::Releases, "releases"),
+            (Series::Previews, "previews"),
+        ] {
+            let head = self.site_head(name, series).await?.unwrap_or_default();
+            if head.all().all(|release| named.includes(release)) {
+                continue;
+            }
+            consequences.push(Consequence {
+                effect: Effect::Exposes,
+                topic: Topic::Guard,
+                path: format!("{name}/"),
+                text: format!(
+                    "serves files of the {noun} that are already in the bucket {name}, without \
+                     the passwords and limits of any earlier site (`gossip-cdn publish FOLDER \
+                     {name} --withdraw` deletes them)"
+                ),
             });
         }
         Ok(consequences)
