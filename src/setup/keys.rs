@@ -67,6 +67,7 @@ impl Plan<'_> {
     pub(crate) async fn plan_keys(&mut self, identities: &Identities) -> Result<(), Error> {
         let mut existing_keys = existing(self.service).await?;
         for (id, entry) in &self.setup.keys {
+            check_not_rotated(existing_keys.get(id)).map_err(|error| in_entry("key", id, error))?;
             self.check_secret(id, entry, &existing_keys)
                 .map_err(|error| in_entry("key", id, error))?;
         }
@@ -175,18 +176,9 @@ impl Plan<'_> {
 
         // A key is exposed if an expelled node knows its secret.
         if let Some(ExistingKey {
-            key,
-            is_exposed,
-            successor,
+            key, is_exposed, ..
         }) = existing
         {
-            if let Some(successor) = successor
-                && entry.secret.as_ref() == Some(&key.secret)
-            {
-                return Err(invalid(format!(
-                    "It was rotated. Name its successor {successor} instead, without a secret."
-                )));
-            }
             if is_exposed && entry.secret.as_ref() == Some(&key.secret) {
                 return Err(invalid(
                     "An expelled node knows this secret. Choose a new one.",
@@ -208,6 +200,17 @@ impl Plan<'_> {
             .extend(key_fact(id, &request.scope).begins());
         self.new_keys.push(request);
         Ok(true)
+    }
+}
+
+/// Fails if the `existing` key was rotated. Issuing it again, with any secret, would cancel its
+/// expiry, and a new secret would also end the old one before the overlap is over.
+fn check_not_rotated(existing: Option<&ExistingKey>) -> Result<(), Error> {
+    match existing.and_then(|existing| existing.successor) {
+        Some(successor) => Err(invalid(format!(
+            "It was rotated. Name its successor {successor} instead, without a secret."
+        ))),
+        None => Ok(()),
     }
 }
 

@@ -245,3 +245,26 @@ fn access_and_audit_take_the_name_of_a_key_but_no_name_hides_an_id() {
         }
     }
 }
+
+#[test]
+fn a_setup_file_cannot_name_a_rotated_key_with_any_secret() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    node.write("/app/a", b"a");
+    let apply = |secret: &str| {
+        let key = json!({"secret": secret, "may": ["read:app"]});
+        send_json(&node, ROOT, "PUT /-/setup", &json!({"keys": {"shop": key}}))
+    };
+    done(apply("summer-2026"));
+    let words = ["key", "rotate", "shop", "--overlap", "20s", "--json"];
+    let successor = run(at(&node), &words).expect(0).json();
+
+    let new_secret = successor["secret"].as_str().unwrap();
+    for secret in ["summer-2026", new_secret, "winter-2027"] {
+        assert!(apply(secret).problem(400).contains("It was rotated"));
+    }
+    let read = || node.ask("shop:summer-2026", "GET", "/app/a").status;
+    assert_eq!(read(), 200);
+    sleep(Duration::from_secs(22));
+    assert_eq!(read(), 401);
+}
