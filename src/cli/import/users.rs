@@ -419,7 +419,8 @@ fn warn_of_opened_buckets(
     if !opened.is_empty() {
         let message = format!(
             "its rights also cover buckets that were here before: {}. They may cover later ones \
-             too. A setup file can narrow them",
+             too. To narrow them, give the key both `may = [...]` and `policies = []` in a setup \
+             file",
             opened.join(", ")
         );
         import.warn_once(&format!("warning: key {id}"), &message);
