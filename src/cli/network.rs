@@ -15,7 +15,6 @@ use serde_json::json;
 use super::address::NodeUrl;
 use super::client::Client;
 use super::error::{CommandError, Tally};
-use super::files::remove::delete;
 use super::health;
 use super::screen::{Screen, header_row, printable, stdout_is_terminal, table};
 use super::{Connection, Outcome};
@@ -265,7 +264,19 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
             )));
         }
     }
-    delete(screen, &client, "/-/members", ids.iter()).await
+
+    let mut tally = Tally::default();
+    for id in ids {
+        let route = format!("/-/members/{id}");
+        match client.perform(Method::DELETE, &route).await {
+            Ok(_) => screen.note(&format!(
+                "the node {id} is forgotten; if GOSSIP_CDN_PEERS or --peers names it at another \
+                 node, name a live node there instead"
+            )),
+            Err(error) => tally.go_on(screen, Err(error.about(&id.to_string())))?,
+        }
+    }
+    Ok(tally)
 }
 
 /// Formats members as a table, sorted by address.

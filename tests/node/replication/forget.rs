@@ -82,7 +82,9 @@ fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
     network.nodes[1].server.kill();
     let node = &network.nodes[0];
     eventually("it is dead", || state(node, &dead) == "dead");
-    assert_eq!(forget(node, &[&dead]), (Some(0), String::new()));
+    let (code, said) = forget(node, &[&dead]);
+    assert_eq!(code, Some(0), "{said}");
+    assert!(said.contains(&format!("{dead} is forgotten")) && said.contains("GOSSIP_CDN_PEERS"));
     assert_eq!(state(node, &dead), "forgotten");
     let (code, said) = forget(node, &[&own]);
     assert!(code == Some(4) && said.contains("another node"), "{said}");
