@@ -129,13 +129,28 @@ impl PurgeQuery {
         }
         if self.prefix {
             if !path.ends_with('/') || self.url.contains('?') {
-                return Err(bad_query(
-                    "A prefix must end in a slash, and cannot have a query.",
-                ));
+                return Err(bad_query(format!(
+                    "A prefix must end in a slash, and cannot have a query. To purge a folder, run \
+                     `gossip-cdn purge --prefix {}`.",
+                    folder_of(&self.url)
+                )));
             }
             return Ok(PurgeTarget::prefix(host, path));
         }
         Ok(PurgeTarget::url(host, path))
+    }
+}
+
+/// Returns the URL of the folder that `url` probably stands for. A last segment with a dot or a `*`
+/// is taken for a file or a pattern in that folder, and any other one for the folder's own name.
+fn folder_of(url: &str) -> String {
+    let without_query = url.split('?').next().unwrap_or_default();
+    let (parent, name) = without_query.rsplit_once('/').unwrap_or_default();
+    let is_host_name = parent.ends_with(":/");
+    if name.is_empty() || (name.contains(['.', '*']) && !is_host_name) {
+        format!("{parent}/")
+    } else {
+        format!("{without_query}/")
     }
 }
 

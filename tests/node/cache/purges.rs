@@ -59,6 +59,22 @@ fn a_purge_names_a_url_a_prefix_or_a_group_and_makes_no_record() {
 }
 
 #[test]
+fn a_prefix_without_a_final_slash_is_refused_with_the_command_for_its_folder() {
+    let _world = virtual_time();
+    let node = Node::locked().caching(NAME, "http://127.0.0.1:9");
+    for (path, folder) in [
+        ("/news", "/news/"),
+        ("/news/a.css", "/news/"),
+        ("/news/*", "/news/"),
+    ] {
+        let route = format!("/-/purges?url=http://{NAME}{path}&prefix=true");
+        let refusal = node.as_admin("POST", &route).problem(400);
+        let command = format!("`gossip-cdn purge --prefix http://{NAME}{folder}`");
+        assert!(refusal.contains(&command), "{refusal}");
+    }
+}
+
+#[test]
 fn a_purge_during_a_fetch_covers_its_response() {
     let _world = virtual_time();
     let (version, shown) = Step::pair();
