@@ -269,6 +269,12 @@ impl Client {
         }
 
         let status = response.status();
+        // A node redirects the path of a folder to the same path with a final slash.
+        if status == StatusCode::FOUND {
+            return Err(Error::Failed(format!(
+                "{node}{path} is not a file; if you mean the folder, add a final slash"
+            )));
+        }
         if matches!(
             status,
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::SERVICE_UNAVAILABLE

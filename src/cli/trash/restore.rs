@@ -242,7 +242,9 @@ impl RestoreReport {
                 return Ok(());
             }
             RestoreOutcome::Exists => CommandError::Conflict(
-                "another version exists; --replace with --since or --id overwrites it".into(),
+                "another version exists; --to FOLDER keeps both, and --replace with --since or \
+                 --id overwrites it"
+                    .into(),
             ),
             RestoreOutcome::WouldBePublic => {
                 CommandError::Conflict("it would become public; --public allows that".into())

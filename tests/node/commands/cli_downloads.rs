@@ -243,3 +243,12 @@ fn a_folder_is_downloaded_with_its_paths_and_overwrites_no_other_file() {
     run(at(node), &["get", "files/none/", "-o", &output]).expect(3);
     run(at(node), &["get", "files/in/"]).expect(2);
 }
+
+#[test]
+fn a_get_of_a_folder_without_its_slash_says_to_add_one() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    node.write("/office/reports/a", b"a");
+    let said = run(at(&node), &["get", "office/reports"]).expect(1).said;
+    assert!(said.contains("add a final slash"), "{said}");
+}
