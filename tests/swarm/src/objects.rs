@@ -381,9 +381,13 @@ impl Actor {
             // It may have no bytes, so do what `doctor` advises for such a file.
             self.insist(object.path(), |actor| {
                 let node = actor.node();
-                actor.download(&node, object);
+                let (found, _) = actor.download(&node, object);
                 let reply = actor.upload(&node, object);
-                reply.is_success().then_some(()).ok_or(reply.describe())
+                // A network that encrypts everything accepts no blob under a common GUID.
+                let was_never_stored =
+                    found.is_not_found() && reply.describe() == "409 no-encryption";
+                let is_whole = reply.is_success() || was_never_stored;
+                is_whole.then_some(()).ok_or(reply.describe())
             });
             return;
         }
