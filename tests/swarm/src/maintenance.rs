@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::actor::Actor;
 use crate::features::Role;
 use crate::network::Node;
-use crate::request::Request;
+use crate::request::{Request, elements};
 use crate::swarm::Swarm;
 
 /// How long a thread waits for the faults to end and for the repairs, before it gives up its plan.
@@ -171,14 +171,34 @@ impl Actor {
         let assess = |actor: &mut Self| actor.assess(Clients::Paused);
         match self.retry(PATIENCE + extra, assess) {
             Ok(_) => return,
-            // A fault may have hit the last copy of a deleted file, which nothing can repair.
+            // The network does not say whether deleted files and unfinished uploads have their
+            // copies. So a fault may have hit the last one, which nothing can repair.
             Err(reason) if reason.contains("has damage") => {
+                self.abort_uploads();
                 let node = self.node();
                 self.command(&node, "trash empty --all --yes");
             }
             Err(_) => {}
         }
         self.insist_longer(extra, "the network", assess);
+    }
+
+    /// Aborts the multipart uploads that clients have left unfinished. All nodes are asked, because
+    /// an upload into an eventual bucket belongs to the node where it began.
+    fn abort_uploads(&self) {
+        for node in self.own_nodes() {
+            for bucket in self.buckets(|_| true) {
+                let name = bucket.name;
+                let request = Request::get(&format!("/{name}?uploads")).s3();
+                let listing = self.send(&node, &request).text();
+                for upload in elements(&listing, "Upload") {
+                    let key = elements(upload, "Key").concat();
+                    let id = elements(upload, "UploadId").concat();
+                    let target = format!("/{name}/{key}?uploadId={id}");
+                    self.send(&node, &Request::delete(&target).s3());
+                }
+            }
+        }
     }
 
     /// Lets a node find the damage that no read has found.
