@@ -39,7 +39,8 @@ pub(super) fn check_damage(damage: &Damage) -> Finding {
             ),
             "bring back a disk that is offline, start a node that has a good copy, upload the \
              same files again, or copy them back into the folder `blocks` and restart the node; \
-             it keeps trying to repair them",
+             it keeps trying to repair them. If `gossip-cdn ls --lost` names none, the damage may \
+             be in the trash or in an unfinished upload, and ends with it",
         ),
     }
 }
