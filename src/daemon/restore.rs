@@ -39,6 +39,10 @@ use crate::{acme, archive};
 const REVOCATIONS_NOTE: &str = "unless another node has survived, the keys, links and members that \
     were revoked or expelled after the backup are valid again. Before clients can reach the node, \
     check `gossip-cdn access`, and revoke them again";
+/// Warns an operator who only wants to try a backup.
+const LIVE_NETWORK_NOTE: &str = "a node on this folder joins your live network if it can reach it, \
+    and changes made at that node are real, including deletes. To only try the backup, use \
+    `gossip-cdn backup get`, or a machine without a route to your nodes; see docs/backup.md";
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
@@ -175,6 +179,7 @@ pub fn restore(
             counted(draft.damaged, "file")
         ));
     }
+    notes.push(LIVE_NETWORK_NOTE.to_owned());
     notes.extend(next_steps(&store)?.map(str::to_owned));
     if store.identity().node_credentials.is_some() {
         notes.push(REVOCATIONS_NOTE.to_owned());

@@ -44,6 +44,7 @@ pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
     let mut findings = vec![check_member_states(standing, known)];
     findings.extend(check_silent_members(known));
     findings.extend(check_shared_machine(known));
+    findings.extend(check_shared_name(known));
     for (address, reason) in &standing.refusals {
         findings.extend(check_refusal(standing, known, address, reason));
     }
@@ -457,6 +458,28 @@ fn check_shared_machine(known: &Members) -> Option<Finding> {
     None
 }
 
+/// Warns if two live members of one owner were given the same name. That happens when a backup is
+/// restored with the settings of a node that is still running.
+fn check_shared_name(known: &Members) -> Option<Finding> {
+    let mut names = BTreeSet::new();
+    for member in &known.members {
+        if member.state == Alive
+            && let Some(name) = &member.given_name
+            && !names.insert((&member.owner, name))
+        {
+            let detail = format!(
+                "several live nodes are named {}. If one was restored from a backup of the other, \
+                 it is a full member, and changes made there are real",
+                printable(name)
+            );
+            let remedy = "to remove one, run `gossip-cdn member drain` on it, stop it, and run \
+                          `gossip-cdn member forget ID`; to keep both, give one another --name";
+            return Some(Finding::warning(CHECK, detail, remedy));
+        }
+    }
+    None
+}
+
 /// Returns the host in a member's address, without the scheme and the port.
 fn host_of(member: &MemberResponse) -> &str {
     let authority = match member.address.split_once("://") {
@@ -507,6 +530,21 @@ mod tests {
             details(&Standing::default(), [Alive; 3]).ends_with("several nodes advertise http://b")
         );
         assert!(!details(&Standing::default(), [Alive, Dead, Alive]).contains("advertise"));
+    }
+
+    #[test]
+    fn a_restored_node_beside_its_running_original_is_reported() {
+        let warns = |original| {
+            let member = |state| MemberResponse {
+                state,
+                given_name: Some("node1".into()),
+                ..MemberResponse::default()
+            };
+            let members = vec![member(original), member(Alive)];
+            check_shared_name(&Members { members }).is_some()
+        };
+        assert!(warns(Alive));
+        assert!(!warns(Dead));
     }
 
     #[test]

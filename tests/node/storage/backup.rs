@@ -488,3 +488,14 @@ fn a_backup_into_a_folder_says_that_it_is_not_encrypted() {
     let ended = back_up(&node, &folder.path().join("backup"), &[]).expect(0);
     assert!(ended.said.contains("is not encrypted"), "{}", ended.said);
 }
+
+#[test]
+fn a_restore_says_that_its_node_joins_the_live_network() {
+    let _world = virtual_time();
+    let folder = TempDir::new().unwrap();
+    let backup = folder.path().join("backup");
+    back_up(&Node::locked(), &backup, &[]).expect(0);
+    let said = restore(&backup, &folder.path().join("data")).expect(0).said;
+    assert!(said.contains("joins your live network"), "{said}");
+    assert!(said.contains("`gossip-cdn backup get`"), "{said}");
+}
