@@ -9,6 +9,7 @@ use std::error::Error;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
+use gossip_cdn_protocol::model::owner::purge::PurgeTarget;
 use gossip_cdn_schema::cache::OriginResponse;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -109,6 +110,16 @@ pub struct Origin {
     requests: [AtomicU64; Outcome::NAMES.len()],
     pub(crate) sent_requests: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
+}
+
+impl OriginConfig {
+    /// Returns the purge target for all responses of this origin under `domain`, which may be a
+    /// wildcard. As in the cache key, an origin is known by its first URL, and not by its site.
+    pub fn purge_target(&self, domain: &str) -> PurgeTarget {
+        let url = self.urls.first().map_or("", String::as_str);
+        // No header can name a group with a line break.
+        PurgeTarget::group(domain, &format!("origin\n{url}"))
+    }
 }
 
 impl PublicUrl {

@@ -155,9 +155,17 @@ impl Request {
         self.worker.service.now()
     }
 
-    /// Returns the purge targets that cover the URL.
+    /// Returns the purge targets that cover the URL, and those that cover all responses of this
+    /// origin under the host name or its wildcard.
     pub(crate) fn targets(&self) -> Vec<PurgeTarget> {
-        PurgeTarget::covering(&self.url.name, &self.url.path)
+        let host = &self.url.name;
+        let origin = &self.origin.config;
+        let mut targets = PurgeTarget::covering(host, &self.url.path);
+        targets.push(origin.purge_target(host));
+        if let Some((_, parent)) = host.split_once('.') {
+            targets.push(origin.purge_target(&format!("*.{parent}")));
+        }
+        targets
     }
 
     /// Returns an id for the class of requests whose responses are probably as storable as this

@@ -1,8 +1,11 @@
 //! Applies the setup file of `--apply`. The node is not ready before that, so an application that
 //! waits for it finds its bucket and its key, and a rolling update stops at a file that is wrong.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use actix_web::web::Data;
+use gossip_cdn_cache::{Cache, Worker};
 use gossip_cdn_schema::setup::Setup;
 use gossip_cdn_service::readiness::Gate;
 use gossip_cdn_service::{Error, Service};
@@ -24,10 +27,12 @@ pub(crate) fn closed_gate() -> Gate {
 }
 
 /// Tries to apply the setup file until it succeeds, and then lets the node become ready.
-pub(crate) async fn run(service: Service, setup: Setup) {
+pub(crate) async fn run(service: Service, cache: Arc<Cache>, setup: Setup) {
+    let service = Data::new(service);
+    let worker = Worker::new(cache, Data::clone(&service));
     let mut last_reason = String::new();
     loop {
-        let error = match Box::pin(apply_once(&service, &setup)).await {
+        let error = match Box::pin(apply_once(&service, &worker, &setup)).await {
             Ok(changes) => {
                 tracing::info!(changes = changes.join("; "), "the setup file is applied");
                 service.settings.unapplied.open();

@@ -130,7 +130,10 @@ async fn run_steps(
         backend.event_loops.push(event_loop);
     }
     if let Some(setup) = config.setup.clone() {
-        jobs.spawn("setup", move |service| crate::setup::run(service, setup));
+        let cache = Arc::clone(&edge.cache);
+        jobs.spawn("setup", move |service| {
+            crate::setup::run(service, cache, setup)
+        });
     }
 
     let id = backend.store.identity().id;

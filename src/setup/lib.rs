@@ -22,6 +22,7 @@ mod sites;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::LocalBoxFuture;
+use gossip_cdn_cache::Worker;
 use gossip_cdn_platform::password;
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::object::check_place;
@@ -40,6 +41,7 @@ use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::readiness::joining::Duty;
 use gossip_cdn_service::webhooks::{MAX_WAITING, check_rules};
 use gossip_cdn_service::{Error, ErrorKind, Service};
+use gossip_cdn_sites::purge_leftovers;
 use serde_json::json;
 
 use self::difference::Difference;
@@ -130,7 +132,11 @@ fn may_contain_token(url: &str) -> bool {
 ///
 /// The setup comes from the node's configuration, so it has the rights of the admin key. It has
 /// nobody to ask, and so is refused if it needs a confirmation.
-pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>, Error> {
+pub async fn apply_once(
+    service: &Service,
+    worker: &Worker,
+    setup: &Setup,
+) -> Result<Vec<String>, Error> {
     let fingerprint = fingerprint_of(setup).await?;
     // If this node knows that the setup was applied, it needs no other node.
     if was_applied(service, fingerprint)? {
@@ -147,7 +153,7 @@ pub async fn apply_once(service: &Service, setup: &Setup) -> Result<Vec<String>,
     let prunes = false;
     let plan = Plan::new(service, &Principal::ADMIN, setup.clone(), prunes).await?;
     let consent = Consent::new(Principal::ADMIN, Naming::File, None);
-    let changes = plan.apply(&consent).await?;
+    let changes = plan.apply(worker, &consent).await?;
     if !changes.is_empty() {
         let entry = AuditEntry {
             action: "apply the node's setup file".to_owned(),
@@ -293,14 +299,22 @@ impl<'a> Plan<'a> {
     }
 
     /// Makes the changes if `consent` accepts their consequences, and returns the lines that
-    /// describe them.
-    pub fn apply(self, consent: &'a Consent) -> LocalBoxFuture<'a, Result<Vec<String>, Error>> {
-        Box::pin(self.apply_unboxed(consent))
+    /// describe them. `worker` purges what was cached for earlier sites.
+    pub fn apply(
+        self,
+        worker: &'a Worker,
+        consent: &'a Consent,
+    ) -> LocalBoxFuture<'a, Result<Vec<String>, Error>> {
+        Box::pin(self.apply_unboxed(worker, consent))
     }
 
     /// Carries out the plan, and returns the lines that describe the changes. Additions come before
     /// removals, so that no bucket refers to a missing webhook.
-    async fn apply_unboxed(mut self, consent: &Consent) -> Result<Vec<String>, Error> {
+    async fn apply_unboxed(
+        mut self,
+        worker: &Worker,
+        consent: &Consent,
+    ) -> Result<Vec<String>, Error> {
         let service = self.service;
         service.accept(consent, self.consequences())?;
         // The plan is confirmed as a whole, so its single steps ask for no confirmation.
@@ -309,6 +323,9 @@ impl<'a> Plan<'a> {
             .change_owner_settings(consent, |settings| self.change_settings(settings))
             .await?;
         for name in &self.buckets {
+            if let Some(site) = self.setup.sites.get(name) {
+                purge_leftovers(service, worker, name, site).await;
+            }
             self.apply_bucket(consent, name).await?;
         }
         service.refresh_sites()?;

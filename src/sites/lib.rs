@@ -17,6 +17,7 @@
 //! | `overrides` | headers that override the path of a request |
 //! | `upgrades` | the protocols for which a rule may allow a tunnel |
 //! | `purge_requests` | `PURGE` from the addresses that a site names |
+//! | `leftovers` | purging what was cached for an earlier site |
 //! | `releases` | which release answers a request |
 //! | `local_releases` | keeping a complete copy of the live release on this node |
 //! | `responses`, `pacing` | the headers that rules set; the memory of an HTTP/2 response |
@@ -32,6 +33,7 @@ pub mod checks;
 mod explain;
 mod file;
 mod guards;
+mod leftovers;
 mod local_releases;
 mod overrides;
 mod pacing;
@@ -61,6 +63,7 @@ pub use self::asked::with_asked;
 pub use self::file::{from_toml, hash_passwords, to_toml};
 use self::guards::Credentials;
 pub use self::guards::{Checks, Rejection};
+pub use self::leftovers::purge_leftovers;
 use self::local_releases::LocalReleases;
 pub use self::purge_requests::is_purge;
 pub use self::responses::{apply_file_rules, redirect};

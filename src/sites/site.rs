@@ -177,7 +177,7 @@ impl Site {
 
 /// Validates the settings of the site `name`. Returns the site, whose `origins` are still empty,
 /// and the configurations from which the caller creates them.
-fn parse_settings(
+pub(crate) fn parse_settings(
     name: &str,
     settings: &SiteSettings,
 ) -> Result<(Site, Vec<OriginConfig>), SiteError> {

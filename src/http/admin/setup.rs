@@ -2,6 +2,7 @@
 
 use actix_web::web::{Data, Query};
 use actix_web::{HttpRequest, HttpResponse, get, put};
+use gossip_cdn_cache::Worker;
 use gossip_cdn_schema::setup::{AppliedResponse, Setup};
 use gossip_cdn_server::request::note;
 use gossip_cdn_service::Service;
@@ -66,6 +67,7 @@ pub(crate) async fn apply(
     query: Query<ApplyQuery>,
     JsonBody(setup): JsonBody<Setup>,
     service: Data<Service>,
+    worker: Data<Worker>,
 ) -> Result<HttpResponse, HttpError> {
     // A setup may restrict the host names, and must not lock out the client that sends it.
     super::hosts::note_own_host(&request, &service).await;
@@ -82,7 +84,7 @@ pub(crate) async fn apply(
             Naming::File
         };
         let consent = auth::consent_with_naming(&request, naming);
-        plan.apply(&consent).await?
+        plan.apply(&worker, &consent).await?
     };
     // The audit log lists only changes that were really made.
     let logged_change = if query.dry_run {

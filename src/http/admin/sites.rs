@@ -24,7 +24,7 @@ use gossip_cdn_service::buckets::BucketConfig;
 use gossip_cdn_service::{Error, Service};
 use gossip_cdn_sites::admission::{admit, check_logins, needs_lock, wrong_site};
 use gossip_cdn_sites::checks::{Checker, Checkup};
-use gossip_cdn_sites::{Rollout, Sites};
+use gossip_cdn_sites::{Rollout, Sites, purge_leftovers};
 use serde::Deserialize;
 use uuid::Uuid;
 
@@ -641,8 +641,9 @@ async fn update_site(
     // Validate first, so that an invalid change does not leave a new bucket behind.
     let mut consequences = service.buckets.preview(name, configure).await?;
     let bucket = service.buckets.bucket(name)?;
-    if let Some(site) = change(bucket.and_then(|bucket| bucket.config.site).as_ref())? {
-        consequences.extend(Box::pin(service.side_effects_of_site(name, &site, named)).await?);
+    let new_site = change(bucket.and_then(|bucket| bucket.config.site).as_ref())?;
+    if let Some(site) = &new_site {
+        consequences.extend(Box::pin(service.side_effects_of_site(name, site, named)).await?);
     }
     let consent = auth::consent_with_naming(request, naming);
     service.accept(&consent, consequences)?;
@@ -651,6 +652,12 @@ async fn update_site(
         return Ok(HttpResponse::Ok().json(RolloutResponse::default()));
     }
 
+    if let Some(site) = &new_site {
+        let worker = request
+            .app_data::<Data<Worker>>()
+            .ok_or_else(|| Error::internal("the request has no cache in its application data"))?;
+        purge_leftovers(service, worker, name, site).await;
+    }
     service.buckets.make_if_unknown(&principal, name).await?;
     service.buckets.configure(&consent, name, configure).await?;
 

@@ -4,7 +4,7 @@ use gossip_cdn_cluster::{Node, eventually, send};
 use gossip_cdn_world::thread::scope;
 
 use super::origin::{FRESH, NAME, Origin, Step, get, how, purge};
-use crate::commands::cli::run;
+use crate::commands::cli::{at, file, run};
 use crate::virtual_time;
 
 const PAGES: [&str; 4] = ["/a", "/a?b", "/news/1", "/news/2"];
@@ -187,4 +187,61 @@ fn a_304_for_another_version_confirms_nothing() {
     version.raise();
     purge(&node, "/a");
     assert_eq!(get(&node, "/a").text(), "1");
+}
+
+#[test]
+fn a_site_serves_nothing_that_was_cached_for_a_removed_one_even_at_a_node_that_was_down() {
+    let _world = virtual_time();
+    let (origin, version) = Origin::with_versions();
+    let mut nodes = origin.network();
+    assert_eq!(versions(&nodes), "0000");
+    nodes[2].server.kill();
+    eventually("the node counts as dead", || {
+        nodes[..2].iter().all(|node| {
+            let members = node.as_admin("GET", "/-/members").text();
+            members.contains("\"dead\"")
+        })
+    });
+    run(at(&nodes[0]), &["site", "rm", "www"]).expect(0);
+    version.raise();
+    nodes[1].apply_site("shop", &origin.site());
+    nodes[2].restart();
+    eventually("the node has the new site", || {
+        nodes[2].as_admin("GET", "/-/sites").text().contains("shop")
+    });
+    assert_eq!(versions(&nodes), "1111");
+}
+
+#[test]
+fn a_name_or_an_origin_that_returns_to_a_site_has_an_empty_cache_and_the_others_keep_theirs() {
+    let _world = virtual_time();
+    let (origin, version) = Origin::with_versions();
+    let node = origin.behind(Node::locked());
+    let apply = |domains: &str, url: &str| {
+        let setup = format!(
+            "[sites.www]\ndomains = [{domains}]\norigins.app.urls = ['{url}']\n\
+             rules = [{{ path = '/*', origin = 'app' }}]\n"
+        );
+        let (_folder, path) = file("setup.toml", setup.as_bytes());
+        run(at(&node), &["apply", &path, "--yes"]).expect(0);
+    };
+    let pages = || {
+        [NAME, "shop.example.net", "a.example.com"]
+            .map(|host| send("GET", &node.url("/a"), &[("host", host)], None).text())
+            .concat()
+    };
+    let one = format!("'{NAME}'");
+    let all = format!("{one}, 'shop.example.net', '*.example.com'");
+    apply(&all, &origin.url);
+    assert_eq!(pages(), "000");
+
+    version.raise();
+    apply(&one, &origin.url);
+    apply(&all, &origin.url);
+    assert_eq!(pages(), "011");
+
+    version.raise();
+    apply(&all, "http://127.0.0.1:9");
+    apply(&all, &origin.url);
+    assert_eq!(pages(), "222");
 }
