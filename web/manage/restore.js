@@ -30,7 +30,9 @@ async function perform(request, report) {
 /** Asks about the files that were left out because they would become public, and restores them if the user agrees. */
 async function offerPublic(report) {
   const files = [...report.files.values()].filter((file) => file.outcome === 'would-be-public');
-  if (files.length === 0 || !await confirmed(texts.publicTitle(files.length), texts.publicText, texts.publicYes, general.cancel)) return;
+  // If a link is the reason, the node names it.
+  const reasons = new Set(files.map((file) => file.error ?? texts.publicText));
+  if (files.length === 0 || !await confirmed(texts.publicTitle(files.length), [...reasons].join(' '), texts.publicYes, general.cancel)) return;
   for (const { path, id, replace } of files) await perform({ path, id, replace, public: true }, report);
 }
 

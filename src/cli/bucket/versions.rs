@@ -73,7 +73,8 @@ pub(super) struct RestoreArgs {
     /// Only say how many files would change
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask before deleting files. A script needs this only if no file would be left
+    /// Do not ask before deleting files. A script needs this only if no file would be left, or a
+    /// newer link would show the restored files
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -127,12 +128,12 @@ pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(
         folder,
         at,
         dry_run,
-        mut yes,
+        yes,
         connection,
     } = arguments;
     let client = connection.client().await?;
     if !dry_run && !yes && process::is_input_terminal() {
-        yes = ask_about_deletes(screen, &client, &folder, at).await?;
+        ask_about_deletes(screen, &client, &folder, at).await?;
     }
     let client = confirming(client, yes);
     let RestoreResponse {
@@ -151,18 +152,17 @@ pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(
     )
 }
 
-/// Asks the user for confirmation if a restore would delete files. Returns true if the user has
-/// confirmed, and false if there was nothing to ask. Fails if the user declines.
+/// Asks the user for confirmation if a restore would delete files. Fails if the user declines.
 async fn ask_about_deletes(
     screen: &Screen,
     client: &Client,
     folder: &KeyRef,
     at: Timestamp,
-) -> Result<bool, CommandError> {
+) -> Result<(), CommandError> {
     let is_dry_run = true;
     let plan = restore_all_pages(client, folder, at, is_dry_run).await?;
     if plan.deleted == 0 {
-        return Ok(false);
+        return Ok(());
     }
     let question = format!(
         "Restore {} in {folder}, and delete {} without a version from {at}?",
@@ -170,7 +170,7 @@ async fn ask_about_deletes(
         counted(plan.deleted, "file")
     );
     if screen.confirm(&printable(&question)) {
-        return Ok(true);
+        return Ok(());
     }
     Err(CommandError::Usage(printable(&format!(
         "nothing was changed in {folder}; `gossip-cdn ls --versions` shows the times of its \

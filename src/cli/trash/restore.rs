@@ -52,7 +52,7 @@ pub struct TrashRestoreArgs {
     /// needs no path
     #[arg(long)]
     lost: bool,
-    /// Allow files to become public that were not public in that place before
+    /// Allow files to become public, or readable through a link, that were not so before
     #[arg(long)]
     public: bool,
     /// Only list what would be restored
@@ -150,12 +150,12 @@ async fn ask_about_public_files(
     restore_in_steps(screen, client, dry_run, |file| {
         if file.outcome == RestoreOutcome::WouldBePublic {
             count += 1;
-            screen.note(&format!("{} would become public", name_of(file)));
+            screen.note(&format!("{} {}", name_of(file), exposure_of(file)));
         }
         Ok(())
     })
     .await?;
-    Ok(count > 0 && screen.confirm(&format!("Let everybody read {}?", counted(count, "file"))))
+    Ok(count > 0 && screen.confirm(&format!("Let others read {}?", counted(count, "file"))))
 }
 
 /// Sends all steps of a restore, and calls `visit` for each file.
@@ -247,7 +247,7 @@ impl RestoreReport {
                     .into(),
             ),
             RestoreOutcome::WouldBePublic => {
-                CommandError::Conflict("it would become public; --public allows that".into())
+                CommandError::Conflict(format!("it {}; --public allows that", exposure_of(file)))
             }
             RestoreOutcome::Failed => CommandError::Failed(printable(
                 file.error.as_deref().unwrap_or("the node gave no reason"),
@@ -294,6 +294,15 @@ impl RestoreReport {
 /// Returns the place to which a file is restored, for a terminal.
 fn name_of(file: &RestoredFile) -> String {
     printable(as_operand(&file.to))
+}
+
+/// Says how a file that is left out would be exposed, as in "would become public". If a link is the
+/// reason, the node names it in a sentence.
+fn exposure_of(file: &RestoredFile) -> String {
+    match &file.error {
+        Some(why) => printable(why.trim_start_matches("It ").trim_end_matches('.')),
+        None => "would become public".to_owned(),
+    }
 }
 
 /// Returns the error for a restore that has found no file.

@@ -201,8 +201,8 @@ pub(crate) struct RestoreQuery {
         (status = 200, description = "One step is done", body = RestoreResponse),
         (
             status = 409,
-            description = "The bucket does not keep versions, or the first step would leave no \
-                           file and lacks the header `Confirm`",
+            description = "The bucket does not keep versions, or the step lacks the header \
+                           `Confirm`, and would leave no file or restore one under a newer link",
             content_type = "application/problem+json",
         ),
     ),

@@ -48,7 +48,7 @@ pub struct Fact {
     /// The name of the bucket, or of the key, webhook or other thing that has this fact.
     name: String,
     /// The text with which all paths begin that it is about.
-    path: String,
+    pub(crate) path: String,
     /// A noun phrase, such as `public read access to photos/`.
     text: String,
     /// The values that the text leaves out, because they are secret or long.

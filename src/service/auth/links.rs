@@ -387,6 +387,20 @@ impl Service {
         target.ok_or(Error::UnknownBucket)
     }
 
+    /// Returns the targets of all links that would open the object `key`: its own, and those of the
+    /// folders above it.
+    pub(crate) fn link_targets_of(&self, bucket: &str, key: &str) -> Result<Vec<BlobId>, Error> {
+        let mut names = vec!["", key];
+        for (slash, _) in key.match_indices('/') {
+            names.push(&key[..=slash]);
+        }
+        let mut targets = Vec::new();
+        for name in names {
+            targets.extend(self.target_in(bucket, name)?);
+        }
+        Ok(targets)
+    }
+
     /// Returns the hash by which a link identifies an object key or a prefix. It includes the
     /// bucket's incarnation, a random id, so the link does not open a later bucket of the same
     /// name. Returns `None` if the bucket does not exist or has no settings.

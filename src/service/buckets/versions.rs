@@ -19,7 +19,7 @@ use gossip_cdn_server::request::{AUDIT, Sender};
 use gossip_cdn_store::{KeyQuery, ListedObject, RECORD_OVERHEAD, VersionPage};
 
 use super::{Bucket, Buckets, RequiredBucket};
-use crate::admin::consequences::{Consent, Consequence, Effect, Topic};
+use crate::admin::consequences::{Consent, Consequence, Effect, Topic, link_fact};
 use crate::auth::{Principal, Resource};
 use crate::barriers::Freshness;
 use crate::blobs::WriteOptions;
@@ -354,7 +354,8 @@ impl Service {
     /// The page begins after the key `after`. A dry run only counts the changes.
     ///
     /// A revert only adds versions and delete markers, so it can be undone in the same way. No
-    /// bytes are copied. A first page that would leave no file needs `consent`.
+    /// bytes are copied. A first page that would leave no file needs `consent`, and so does a page
+    /// that would restore a file under a link that is newer than `at`.
     pub async fn revert(
         &self,
         consent: &Consent,
@@ -387,9 +388,12 @@ impl Service {
             .versions(&freshness, bucket, query, None)
             .await?;
         let bucket = self.versioned_bucket(&freshness, bucket).await?;
-        if after.is_empty() && !is_dry_run {
-            let emptying = self.emptying_by_revert(&bucket, prefix, &page, at)?;
-            self.accept(consent, Vec::from_iter(emptying))?;
+        if !is_dry_run {
+            let mut consequences = self.exposure_by_revert(&bucket, &page, at).await?;
+            if after.is_empty() {
+                consequences.extend(self.emptying_by_revert(&bucket, prefix, &page, at)?);
+            }
+            self.accept(consent, consequences)?;
         }
 
         // Each key has exactly one latest version.
@@ -416,6 +420,40 @@ impl Service {
             }
         }
         Ok(reverted)
+    }
+
+    /// Returns a consequence to confirm for each link that was created after the time `at`, and
+    /// opens a file in `page` that would get its content from that time.
+    async fn exposure_by_revert(
+        &self,
+        bucket: &Bucket,
+        page: &VersionPage,
+        at: WallTime,
+    ) -> Result<Vec<Consequence>, Error> {
+        let mut links = self.reading_links().await?;
+        links.retain(|link| link.created > at);
+        let mut consequences = Vec::new();
+        for (latest, _) in page.versions.iter().filter(|(_, is_latest)| *is_latest) {
+            if links.is_empty() {
+                break;
+            }
+            let action = self.plan_revert(bucket, &latest.key, at)?;
+            if matches!(action, None | Some(EditKind::Mark)) {
+                continue;
+            }
+            let targets = self.link_targets_of(&bucket.name, &latest.key)?;
+            for link in links.extract_if(.., |link| targets.contains(&link.target)) {
+                let id = link.id();
+                let path = link_fact(&link).path;
+                consequences.push(Consequence {
+                    effect: Effect::Exposes,
+                    topic: Topic::Link,
+                    text: format!("lets the link {id} to {path} read files from before it existed"),
+                    path,
+                });
+            }
+        }
+        Ok(consequences)
     }
 
     /// Returns a consequence to confirm if reverting to the time `at` would delete all files in

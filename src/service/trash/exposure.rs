@@ -6,8 +6,12 @@
 //! 2. All its later versions are public, and its link has not expired.
 //! 3. Its content has not been copied or moved to a private file since its upload, even if that
 //!    file is encrypted, or is in the trash by now.
+//!
+//! Likewise, a file may come under a stored link unasked only if that link opened it when it was
+//! removed. Signed links are not stored, so they cannot be checked.
 
 use gossip_cdn_protocol::model::grant::policy::Truth;
+use gossip_cdn_protocol::model::grant::stored_link::StoredLink;
 use gossip_cdn_protocol::model::item::KeyHash;
 use gossip_cdn_protocol::model::trash::{TrashEntry, is_clients_file};
 use gossip_cdn_protocol::model::version::PayloadKind;
@@ -41,6 +45,30 @@ impl Service {
             return Ok(false);
         }
         Ok(!self.may_have_private_copy(entry)?)
+    }
+
+    /// Returns one of `links` that would open `entry` once it is restored as `payload` of `blob`,
+    /// but did not open it when it was removed.
+    pub(super) fn link_that_gains<'a>(
+        &self,
+        links: &'a [StoredLink],
+        entry: &TrashEntry,
+        blob: BlobId,
+        payload: &Payload,
+    ) -> Result<Option<&'a StoredLink>, Error> {
+        if links.is_empty() {
+            return Ok(None);
+        }
+        let targets_of = |blob, payload: &Payload| match payload.object() {
+            Some(object) => self.link_targets_of(&object.bucket, &object.key),
+            None => Ok(vec![blob]),
+        };
+        let old_targets = targets_of(entry.blob, payload_of(entry)?)?;
+        let new_targets = targets_of(blob, payload)?;
+        Ok(links.iter().find(|link| {
+            let had_file = link.created < entry.time() && old_targets.contains(&link.target);
+            !had_file && new_targets.contains(&link.target)
+        }))
     }
 
     /// Returns whether the content of `entry` may have been copied to a private file after its

@@ -99,12 +99,13 @@ impl TrashRestore<'_> {
         let mut entries = MergedEntries::new(service, &self.path, self.cursor.after.clone());
         let (chosen, next) = self.choose(&mut entries).await?;
         let readable = service.readable_blocks(chosen.iter()).await?;
+        let links = service.reading_links().await?;
 
         let mut files = Vec::new();
         // A run is either one large file, or neighbouring small ones that are written concurrently.
         for run in chosen.chunk_by(|one, other| is_small(one) && is_small(other)) {
             let writes = stream::iter(run)
-                .map(|entry| Box::pin(self.rewrite(entry, readable.has_all_of(entry))));
+                .map(|entry| Box::pin(self.rewrite(entry, readable.has_all_of(entry), &links)));
             let written: Vec<RestoredFile> = writes.buffered(SMALL_AT_ONCE).try_collect().await?;
             files.extend(written);
         }

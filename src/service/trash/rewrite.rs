@@ -1,7 +1,8 @@
 //! Writes a version from the trash again, with its bytes, its metadata and its entity tag.
 //!
 //! 1. No file is overwritten unless the request says so, and none that has changed meanwhile.
-//! 2. No file becomes public unless the request says so, or [`super::exposure`] allows it.
+//! 2. No file becomes public or comes under a link unless the request says so, or
+//!    [`super::exposure`] allows it.
 //! 3. The author needs the same rights as for a download and an upload.
 //! 4. An encrypted file stays so. A plain one is encrypted if an upload to its place would be.
 
@@ -11,6 +12,7 @@ use futures_util::TryStreamExt as _;
 use gossip_cdn_protocol::model::bucket::lifecycle::Standing;
 use gossip_cdn_protocol::model::condition::{Condition, Precondition};
 use gossip_cdn_protocol::model::grant::policy::Action;
+use gossip_cdn_protocol::model::grant::stored_link::StoredLink;
 use gossip_cdn_protocol::model::object::{Acl, Object, ObjectError};
 use gossip_cdn_protocol::model::trash::{TrashEntry, TrashId, TrashPath};
 use gossip_cdn_protocol::model::version::PayloadKind;
@@ -22,6 +24,7 @@ use gossip_cdn_server::write_queue::Ticket;
 use super::exposure::is_public;
 use super::restore::TrashRestore;
 use super::{incomplete, payload_of};
+use crate::admin::consequences::link_fact;
 use crate::blobs::{Arrived, Kept, Shape, Target, WriteOptions};
 use crate::buckets::{BucketConfig, RequiredBucket};
 use crate::{Error, ErrorKind, Service};
@@ -33,11 +36,13 @@ const REMOVAL_PAUSE: Duration = Duration::from_millis(100);
 
 impl TrashRestore<'_> {
     /// Restores one entry, and reports what has happened. `is_complete` says whether all its blocks
-    /// can be read. A lack of room fails the call; other errors of the write go into the report.
+    /// can be read, and `links` are those that allow downloads. A lack of room fails the call;
+    /// other errors of the write go into the report.
     pub(super) async fn rewrite(
         &self,
         entry: &TrashEntry,
         is_complete: bool,
+        links: &[StoredLink],
     ) -> Result<RestoredFile, Error> {
         let encryption = &self.service.encryption;
         let mut payload = encryption.decrypt_if_possible(entry.blob, payload_of(entry)?);
@@ -60,7 +65,7 @@ impl TrashRestore<'_> {
         }
 
         match self
-            .try_rewrite(entry, payload, is_complete, &mut file)
+            .try_rewrite(entry, payload, is_complete, links, &mut file)
             .await
         {
             Ok(outcome) => file.outcome = outcome,
@@ -84,6 +89,7 @@ impl TrashRestore<'_> {
         entry: &TrashEntry,
         mut payload: Payload,
         is_complete: bool,
+        links: &[StoredLink],
         file: &mut RestoredFile,
     ) -> Result<RestoreOutcome, Error> {
         let service = self.service;
@@ -132,6 +138,16 @@ impl TrashRestore<'_> {
             if !may_be_public {
                 return Ok(RestoreOutcome::WouldBePublic);
             }
+        }
+        if !self.request.public
+            && let Some(link) = service.link_that_gains(links, entry, blob, &payload)?
+        {
+            let id = link.id();
+            let path = link_fact(link).path;
+            file.error = Some(format!(
+                "It would become readable through the link {id} to {path}."
+            ));
+            return Ok(RestoreOutcome::WouldBePublic);
         }
         if !is_complete {
             return Err(incomplete());

@@ -1,6 +1,9 @@
 //! Tests the `trash` commands, its settings, and the undo that deleting commands print.
 
+use std::time::Duration;
+
 use gossip_cdn_cluster::{Node, eventually, noise};
+use gossip_cdn_world::thread::sleep;
 
 use super::cli::{Ended, at, file, run, run_with, text, uploaded};
 use crate::virtual_time;
@@ -221,4 +224,56 @@ fn a_setup_file_sets_the_trash_of_the_network_and_of_a_bucket() {
     assert!(export().contains(setup), "{}", export());
     apply("[buckets.scratch]", " --prune");
     assert!(!export().contains("trash"));
+}
+
+/// Shares a folder, and returns the id of the link.
+fn share(node: &Node, path: &str) -> String {
+    sleep(Duration::from_secs(1));
+    let link = command(node, &format!("share {path} --json"), 0).json();
+    sleep(Duration::from_secs(1));
+    link["id"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn a_restore_puts_no_file_under_a_link_that_did_not_open_it_unless_that_is_allowed() {
+    let _world = virtual_time();
+    let node = filled();
+    let older = share(&node, "files/a/");
+    command(&node, "rm files/a/1 files/c", 0);
+    command(&node, "trash restore files/a/1", 0);
+    let refused = command(&node, "trash restore files/c --to files/a", 4);
+    assert!(refused.said.contains(&older), "{}", refused.said);
+
+    command(&node, "bucket rm -r files --yes", 0);
+    command(&node, "bucket create files", 0);
+    command(&node, "share files/a/ --upload 1MiB", 0);
+    command(&node, "trash restore files/a/1", 0);
+    let newer = share(&node, "files/");
+    let refused = command(&node, "trash restore files/a/2", 4);
+    let reason = format!("it would become readable through the link {newer} to files/; --public");
+    assert!(refused.said.contains(&reason), "{}", refused.said);
+    assert_ne!(node.read("/files/a/2").status, 200);
+    command(&node, "trash restore files/a/2 --public", 0);
+    assert_eq!(node.read("/files/a/2").text(), "a/2");
+}
+
+#[test]
+fn going_back_to_a_time_before_a_link_needs_a_confirmation() {
+    let _world = virtual_time();
+    let node = filled();
+    command(&node, "bucket set files --keep-versions 30d", 0);
+    let older = share(&node, "files/a/");
+    node.write("/files/c", b"newer");
+    let listing = command(&node, "ls --versions files/c --json", 0).json();
+    let then = listing["versions"][0]["created"].as_str().unwrap();
+    sleep(Duration::from_secs(2));
+    command(&node, "rm files/a/1", 0);
+    let newer = share(&node, "files/a/");
+
+    let restore = format!("bucket restore files --at {then}");
+    let said = command(&node, &restore, 4).said;
+    assert!(said.contains(&newer) && !said.contains(&older), "{said}");
+    assert_ne!(node.read("/files/a/1").status, 200);
+    command(&node, &format!("{restore} --yes"), 0);
+    assert_eq!(node.read("/files/a/1").text(), "a/1");
 }

@@ -203,6 +203,13 @@ impl Service {
         Ok(valid.map(|(link, _)| link).collect())
     }
 
+    /// Returns all links of the owner that work now, and allow downloads.
+    pub(crate) async fn reading_links(&self) -> Result<Vec<StoredLink>, Error> {
+        let mut links = self.valid_links().await?;
+        links.retain(|link| link.may_read);
+        Ok(links)
+    }
+
     /// Returns the proof that a client can send instead of a link's password; `None` if the link is
     /// unknown or has no password. Only a client that has sent the right password may get the
     /// proof.

@@ -114,16 +114,25 @@ fn download(actor: &mut Actor, object: &Object, entry: &Value) -> Option<Body> {
 
 /// Restores an entry that has the content `body`, and returns what has come of that.
 fn restore(actor: &mut Actor, object: &Object, entry: &Value, body: Body) -> Outcome {
-    let request = Request::post("/-/trash/restore").json(&json!({
+    let mut fields = json!({
         "path": path_of(object),
         "id": entry["id"],
         "replace": actor.chance(70),
         "public": !object.is_private,
-    }));
+    });
     let node = actor.node();
     let number = actor.begin_write(&node, &object.content, Some(body));
-    let reply = actor.send(&node, &request.about(object.path()));
-    let outcome = match reply.json()["files"][0]["outcome"].as_str() {
+    let send = |fields: &Value| {
+        let request = Request::post("/-/trash/restore").json(fields);
+        actor.send(&node, &request.about(object.path())).json()["files"][0].clone()
+    };
+    let mut file = send(&fields);
+    // Other clients share the private folder. Only a refusal that is due to a link has a reason.
+    if file["outcome"] == "would-be-public" && file["error"].is_string() {
+        fields["public"] = true.into();
+        file = send(&fields);
+    }
+    let outcome = match file["outcome"].as_str() {
         Some("restored") => Outcome::Done,
         Some("exists" | "unchanged") => Outcome::Refused,
         _ => Outcome::Unknown,
