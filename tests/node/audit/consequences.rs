@@ -4,7 +4,7 @@ use gossip_cdn_cluster::{Answer, Node, ROOT, eventually};
 use serde_json::json;
 
 use super::{column, done, event_rule, link, s3, send_json};
-use crate::commands::cli::{at, run};
+use crate::commands::cli::{at, file, run};
 use crate::virtual_time;
 
 const SITE: &str = "domains = ['www.example.org']\n";
@@ -221,4 +221,23 @@ fn the_first_site_says_that_it_ends_undeclared_host_names() {
         let created = run(at(&node), &["site", "create", site, "--domain", &domain]).expect(0);
         assert_eq!(created.said.contains("undeclared host names"), is_first);
     }
+}
+
+#[test]
+fn a_further_cors_origin_ends_nothing() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let apply = |origins: &str| {
+        let setup = format!("buckets.app.cors = [{{ origins = [{origins}], methods = ['GET'] }}]");
+        let (_folder, path) = file("setup.toml", setup.as_bytes());
+        let ended = run(at(&node), &["apply", &path]).expect(0);
+        format!("{}{}", ended.text(), ended.said)
+    };
+    apply("'https://a.example'");
+    let said = apply("'https://a.example', 'https://b.example'");
+    assert!(
+        said.contains("grants access to app for scripts at https://b.example"),
+        "{said}"
+    );
+    assert!(!said.contains("scripts at https://a.example"), "{said}");
 }

@@ -2,6 +2,7 @@
 
 use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
+use gossip_cdn_protocol::model::bucket::cors::CorsRule;
 use gossip_cdn_protocol::model::bucket::lifecycle::Rule;
 use gossip_cdn_protocol::model::bucket::site::SiteSettings;
 use gossip_cdn_protocol::model::grant::policy::Policy;
@@ -146,9 +147,7 @@ pub(super) fn facts_without_site(
     facts.add_access_block(public_access_block.unwrap_or_default());
 
     for rule in cors.iter().flat_map(|rules| &rules.0) {
-        let origins = rule.origins.join(", ");
-        let text = format!("access to {name} for scripts at {origins}");
-        facts.add_with_detail(Kind::Grant, Topic::Cors, ALL_KEYS, text, rule);
+        facts.add_cors_rule(rule);
     }
     for rule in events {
         let prefix = rule.prefix.as_deref().unwrap_or_default();
@@ -199,6 +198,18 @@ impl Facts<'_> {
         let path = format!("{}/{prefix}", self.bucket);
         let fact = Fact::new(kind, topic, self.bucket, &path, text);
         self.list.push(fact.with_detail(detail));
+    }
+
+    /// Adds a grant for each origin of `rule`, so that a further origin does not affect the others.
+    fn add_cors_rule(&mut self, rule: &CorsRule) {
+        for origin in &rule.origins {
+            let text = format!("access to {} for scripts at {origin}", self.bucket);
+            let detail = CorsRule {
+                origins: vec![origin.clone()],
+                ..rule.clone()
+            };
+            self.add_with_detail(Kind::Grant, Topic::Cors, ALL_KEYS, text, detail);
+        }
     }
 
     /// Adds a restriction for each `Deny` statement of the bucket's policy, and a grant for each
