@@ -144,6 +144,8 @@ async fn add(screen: &Screen, arguments: AddArgs) -> Result<(), CommandError> {
             "the node remembers this disk; name it with --disk too, so that it is found if the \
              data folder is lost",
         );
+        screen
+            .note("if the node runs with --space, raise that limit, or the new room stays unused");
     }
     Ok(())
 }
