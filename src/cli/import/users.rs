@@ -315,6 +315,7 @@ pub(super) async fn issue_keys(
     native_buckets: &[String],
     is_dry_run: bool,
 ) -> Result<(), CommandError> {
+    let existing: AccessKeysResponse = import.client.json("/-/keys").await?;
     for account in accounts {
         let subject = format!("key {}", account.id);
         let rights = match account.rights {
@@ -331,7 +332,10 @@ pub(super) async fn issue_keys(
                 continue;
             }
         };
-        warn_of_opened_buckets(import, &account.id, &rights, native_buckets);
+        // A key that exists keeps its rights, so this import opens nothing to it.
+        if !existing.keys.iter().any(|key| key.id == account.id) {
+            warn_of_opened_buckets(import, &account.id, &rights, native_buckets);
+        }
         if rights.has_admin_actions() {
             let warning = "MinIO's admin actions in its policies give nothing here";
             import.warn_once(&format!("warning: {subject}"), warning);
