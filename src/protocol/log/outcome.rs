@@ -4,6 +4,8 @@
 //! numbers and no causal dependencies, clients never see them, and nodes delete them after a while
 //! ([`super::tail`]).
 
+use std::ops::RangeInclusive;
+
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -11,19 +13,69 @@ use crate::model::error::Rejection;
 use crate::model::ids::{BlobId, ContentHash, NodeId};
 use crate::model::record::floors::Floor;
 use crate::model::record::version_size;
-use crate::model::version::{Version, VersionId};
+use crate::model::version::{Payload, Version, VersionId};
 
 /// The maximum size of an outcome in JSON, without its version. This is also about its size in
 /// memory.
 const FRAME: usize = 320;
 
-/// The id of a request for an ordered write. All attempts of one request have the same id.
+/// The id of a request for an ordered write. All attempts of one request have the same id, unless
+/// they are encrypted with different keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId {
     /// The blob to write.
     pub blob: BlobId,
     /// A hash of the client's idempotency key and of the requested change, or else a random number.
     pub name: Uuid,
+}
+
+impl RequestId {
+    /// The bits of an upload's name that stand for the stored hash of its bytes.
+    const CONTENT_BITS: u128 = (1 << 40) - 1;
+    /// The bits that stand for the data key of that hash. They are zero for a plain file.
+    const KEY_BITS: u128 = 0xffff << 40;
+    /// The other bits, which are equal in all attempts of an upload.
+    const COMMON_BITS: u128 = !(Self::KEY_BITS | Self::CONTENT_BITS);
+
+    /// Returns the id of an upload whose client has sent the idempotency key `name`.
+    ///
+    /// The stored hash of an encrypted file depends on the data key, which may change between two
+    /// attempts. The plain hash would give a short file away. So the id has separate bits for what
+    /// depends on the key: see [`Self::is_same_under_other_key`].
+    pub(crate) fn of_upload(blob: BlobId, name: &str, payload: &Payload) -> Self {
+        let hash = |text: String| u128::from_be_bytes(ContentHash::of(text.as_bytes()).tag());
+        let common = hash(format!("put {} bytes {name}", payload.size));
+        let content = hash(format!("put {} {name}", payload.hash));
+        let key = payload
+            .encrypted_fields()
+            .map_or(0, |fields| u128::from_be_bytes(fields.summary.key().0));
+        let bits =
+            (common & Self::COMMON_BITS) | (key & Self::KEY_BITS) | (content & Self::CONTENT_BITS);
+        Self {
+            blob,
+            name: Uuid::from_u128(bits),
+        }
+    }
+
+    /// Returns whether `other` is an attempt of the same upload under another data key, or with
+    /// encryption where this one has none, or the reverse. Their hashes cannot be compared, so the
+    /// blob, the idempotency key and the size decide.
+    pub(crate) fn is_same_under_other_key(self, other: Self) -> bool {
+        let difference = self.name.as_u128() ^ other.name.as_u128();
+        self.blob == other.blob
+            && (difference & Self::COMMON_BITS) == 0
+            && (difference & Self::KEY_BITS) != 0
+    }
+
+    /// Returns a range with all ids for which [`Self::is_same_under_other_key`] holds.
+    pub(crate) fn under_all_keys(self) -> RangeInclusive<Self> {
+        let first = self.name.as_u128() & Self::COMMON_BITS;
+        let id = |bits| Self {
+            name: Uuid::from_u128(bits),
+            ..self
+        };
+        id(first)..=id(first | !Self::COMMON_BITS)
+    }
 }
 
 /// The contents of a slot of ordered writes. It may be empty, to begin a period, raise the floor or

@@ -162,12 +162,24 @@ impl Tail {
     /// same answer. Returns `None` if the leader has to decide the request. `period` is the
     /// numbered stretch of the log in which the retry is made.
     pub(crate) fn answer_to(&self, request: RequestId, period: u64) -> Option<&Decided> {
-        let decided = self.outcome_of(request)?;
+        let Some(decided) = self.outcome_of(request) else {
+            return self.write_under_other_key(request);
+        };
         // A lack of room is temporary, so an attempt in a later period is judged again.
         if decided.verdict == Verdict::Rejected(Rejection::NoRoom) && decided.period < period {
             return None;
         }
         Some(decided)
+    }
+
+    /// Returns the outcome of an attempt of `request` that took effect under another data key. A
+    /// rejection does not count, because the key may have been its reason.
+    fn write_under_other_key(&self, request: RequestId) -> Option<&Decided> {
+        self.decided
+            .range(request.under_all_keys())
+            .filter(|(other, _)| request.is_same_under_other_key(**other))
+            .map(|(_, decided)| decided)
+            .find(|decided| !matches!(decided.verdict, Verdict::Rejected(_)))
     }
 
     /// Appends the decided slot `number` to the tail, and indexes its outcomes by request.

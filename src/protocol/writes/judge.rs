@@ -268,6 +268,13 @@ impl Judge {
                 continue;
             }
 
+            // The tail does not have this slot yet, so a retry under another key waits for the next.
+            let is_other_attempt =
+                |outcome: &Outcome| request.id.is_same_under_other_key(outcome.request);
+            if slot.list.iter().any(is_other_attempt) {
+                continue;
+            }
+
             // Only the store's index tells whether a bucket is empty, so a request that demands an
             // empty bucket waits until the index has all earlier outcomes. Ending the slot lets the
             // index catch up, but holds up the requests behind. So a guest's request is usually

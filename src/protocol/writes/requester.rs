@@ -161,9 +161,13 @@ fn name_of(name: &str, change: &Change) -> Uuid {
 impl RequestId {
     /// Returns the id of a write of `blob`, or `None` if the write has no name (idempotency key).
     pub fn of(blob: BlobId, write: &Write) -> Option<Self> {
+        let name = write.name.as_ref()?;
+        if let Change::Put(payload) = &write.change {
+            return Some(Self::of_upload(blob, name, payload));
+        }
         Some(Self {
             blob,
-            name: name_of(write.name.as_ref()?, &write.change),
+            name: name_of(name, &write.change),
         })
     }
 }

@@ -14,7 +14,7 @@ use gossip_cdn_world::thread::{self, sleep};
 
 use crate::equal_nodes::{
     BUCKET, MIB, S3, assert_same_network, await_copies, await_one_network, command, create_bucket,
-    is_ready, output, s3, start, stop, wait_until,
+    is_ready, output, put, request, s3, start, stop, wait_until,
 };
 use crate::steady_client::SteadyClient;
 use crate::virtual_time;
@@ -328,6 +328,53 @@ fn a_stolen_machine_is_locked_out_and_replaced_while_clients_go_on() {
     nodes[0].restart();
     await_one_network(&nodes);
     client.finish(&nodes, NEW_ROOT);
+}
+
+/// Uploads the object `key` with an idempotency key, and repeats that until it is acknowledged.
+fn put_named(node: &Node, key: &str, name: &str, content: &[u8]) {
+    let url = node.url(&format!("/{BUCKET}/{key}"));
+    let headers = [S3, ("amz-sdk-invocation-id", name)];
+    wait_until("an upload is acknowledged", || {
+        request(&url, ROOT, "PUT", &headers, content).is_some_and(|answer| answer.status == 200)
+    });
+}
+
+#[test]
+fn a_retry_under_another_data_key_takes_effect_only_once() {
+    let _world = virtual_time();
+    let old = Peers::of(3);
+    let mut nodes = start(&old);
+    let assert_not_applied_again = |node: &Node, key: &str| {
+        put(node, key, b"later");
+        put_named(node, key, "retried", b"first");
+        assert_eq!(s3(node, "GET", &format!("/{key}"), b"").body, b"later");
+    };
+
+    put_named(&nodes[0], "plain", "retried", b"first");
+    let encrypt = format!("/-/buckets/{BUCKET}?encryption=true");
+    assert_eq!(nodes[0].as_admin("PATCH", &encrypt).status, 200);
+    assert_not_applied_again(&nodes[0], "plain");
+
+    // Only the first node gets the new secret.
+    let new = Peers {
+        addresses: old.addresses.clone(),
+        secret: new_secret(),
+    };
+    let mut variables = new.variables();
+    variables.push(("GOSSIP_CDN_OLD_SECRET".to_owned(), old.secret.clone()));
+    stop(&mut nodes[0]);
+    nodes[0].restart_with_variables(variables);
+    wait_until("the node is ready", || is_ready(&nodes[0]));
+    for (key, first, second) in [("new-then-old", 0, 1), ("old-then-new", 1, 0)] {
+        put_named(&nodes[first], key, "retried", b"first");
+        assert_not_applied_again(&nodes[second], key);
+    }
+
+    // Under one key, the same name with other bytes is another request.
+    for content in [b"one", b"two"] {
+        put_named(&nodes[0], "reused", "reused", content);
+        assert_eq!(s3(&nodes[0], "GET", "/reused", b"").body, content);
+    }
 }
 
 /// Creates the bucket again with locks, and returns the version of a locked object in it.
