@@ -1,4 +1,4 @@
-//! Receives the events of all strong buckets, and checks that each upload of any feature has one.
+//! Receives the events of strong buckets, and checks that each upload of any feature has one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,11 +62,15 @@ impl Receiver {
 }
 
 #[derive(Default)]
-pub(crate) struct Events(Arc<Exclusive<Receiver>>);
+pub(crate) struct Events {
+    receiver: Arc<Exclusive<Receiver>>,
+    /// The buckets that have the rule. A feature that is set up later may create another.
+    buckets: Exclusive<Vec<Arc<Bucket>>>,
+}
 
 impl Feature for Events {
     fn set_up(&self, actor: &mut Actor) {
-        let receiver = Arc::clone(&self.0);
+        let receiver = Arc::clone(&self.receiver);
         let url = serve(move |request| {
             let mut receiver = receiver.lock();
             if !receiver.is_down {
@@ -86,22 +90,23 @@ impl Feature for Events {
         for bucket in actor.buckets(Bucket::takes_rules) {
             let request = Request::put(&format!("/{}?notification", bucket.name));
             actor.demand(&request.s3().body(xml));
+            self.buckets.lock().push(bucket);
         }
     }
 
     fn step(&self, actor: &mut Actor) {
         // While the receiver is down, events wait at nodes that the faults may hit.
-        self.0.lock().is_down = actor.chance(30);
+        self.receiver.lock().is_down = actor.chance(30);
         let bucket = actor.bucket(Bucket::takes_rules);
         let object = actor.object(&bucket, "");
         actor.use_object(&object);
     }
 
     fn check(&self, actor: &mut Actor) {
-        self.0.lock().is_down = false;
-        for bucket in actor.buckets(Bucket::takes_rules) {
+        self.receiver.lock().is_down = false;
+        for bucket in self.buckets.get() {
             for object in &bucket.objects {
-                actor.insist(object.path(), |_| self.0.lock().check(object));
+                actor.insist(object.path(), |_| self.receiver.lock().check(object));
             }
         }
     }
