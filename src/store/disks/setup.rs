@@ -349,16 +349,22 @@ impl Shared {
     }
 
     /// Fails unless the other disks have room for the files of `disk`, if cache and trash give way.
+    /// The last disk that takes files must have none at all, because the node would take no uploads
+    /// while it waits for them to go.
     fn require_room_elsewhere(&self, disk: &Disk) -> Result<(), DiskError> {
+        let mut is_last = true;
         let mut room_elsewhere = 0;
         for (other, usage, room) in self.writable_disks() {
             if other.id != disk.id {
+                is_last = false;
                 room_elsewhere += room + usage.reclaimable();
             }
         }
+        let unlisted = disk.unlisted();
         let usage = self.usage_of(disk);
+        let has_files = unlisted > 0 || usage.files > 0;
         // Trashed bytes can be given up, and so need no room.
-        if room_elsewhere + usage.trashed_bytes < usage.bytes {
+        if (is_last && has_files) || room_elsewhere + usage.trashed_bytes < usage.bytes {
             return Err(DiskError::new(
                 &disk.path,
                 "no other disk has room for its files; add a disk first, which may be the data \

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Piece;
-use gossip_cdn_protocol::{Content, ContentHash, Record, Store as _};
+use gossip_cdn_protocol::model::owner::OwnerId;
+use gossip_cdn_protocol::model::trash::TrashPeriod;
+use gossip_cdn_protocol::{BlobId, Content, ContentHash, Record, Stamp, Store as _, WallTime};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
@@ -58,6 +60,46 @@ impl Machine {
     /// A new store whose disks have these limits in MiB.
     fn new(limits: &[u64]) -> Self {
         Self::start(Fixture::new(), mounts(4), limits)
+    }
+
+    /// A new store with one disk, which has nothing but the trashed files of these `sizes`.
+    async fn with_trash(sizes: &[usize]) -> Self {
+        let options = Options {
+            trash: TrashPeriod::USUAL,
+            ..options()
+        };
+        let fixture = Fixture::with(tempfile::tempdir().unwrap(), options).unwrap();
+        let machine = Self::start(fixture, mounts(2), &[64]);
+        machine
+            .store()
+            .tidy_trash(0, Some(WallTime(100)))
+            .await
+            .unwrap();
+
+        let mut records = Vec::new();
+        for (seed, size) in (0..u8::MAX).zip(sizes) {
+            let id = BlobId::random(OwnerId::FOUNDER, [seed; 16]);
+            let bytes = noise(*size, seed);
+            let _stored = machine.fixture.upload(&bytes).await;
+            let record = write(
+                &Record::default(),
+                1,
+                Stamp::at(WallTime(10)).0,
+                content(&bytes, None),
+            );
+            machine.fixture.persist(&[(id, &record)]).await;
+            records.push((id, record));
+        }
+        for (id, record) in records {
+            let deleted = write(&record, 1, Stamp::at(WallTime(20)).0, Content::Tombstone);
+            machine.fixture.persist(&[(id, &deleted)]).await;
+        }
+        eventually("all files are trash", || {
+            let usage = machine.store().disks()[0].usage;
+            usage.bytes > 0 && usage.trashed_bytes == usage.bytes
+        })
+        .await;
+        machine
     }
 
     #[expect(
@@ -488,6 +530,17 @@ async fn a_disk_is_removed_only_when_its_files_are_on_the_others() {
     .await;
     assert!(all.iter().all(|bytes| machine.has(bytes)) && files(&machine.path(0)).is_empty());
     assert_eq!(machine.restarted(&[]).await.listed(), [3, 3]);
+}
+
+#[tokio::test]
+async fn the_last_disk_goes_on_taking_files_if_its_trash_has_nowhere_to_go() {
+    let machine = Machine::with_trash(&[LARGE]).await;
+    let refusal = machine
+        .store()
+        .remove_disk(&machine.path(0), false)
+        .unwrap_err();
+    assert!(refusal.to_string().contains("add a disk first"));
+    assert_eq!(machine.states(), [DiskState::Online]);
 }
 
 #[tokio::test]
