@@ -544,6 +544,22 @@ async fn the_last_disk_goes_on_taking_files_if_its_trash_has_nowhere_to_go() {
 }
 
 #[tokio::test]
+async fn a_removal_moves_the_trash_that_fits_elsewhere_and_gives_up_the_rest() {
+    let machine = Machine::with_trash(&[LARGE, 8 * LARGE]).await;
+    machine.add(1, 4 * MIB).unwrap();
+    eventually("it is removed", || {
+        machine
+            .store()
+            .remove_disk(&machine.path(0), false)
+            .unwrap();
+        machine.states().len() == 1
+    })
+    .await;
+    assert!(machine.has(&noise(LARGE, 0)));
+    assert_eq!(machine.listed(), [1]);
+}
+
+#[tokio::test]
 async fn disks_are_recognised_after_they_have_swapped_their_paths() {
     let machine = Machine::new(&[8, 16]);
     let all = machine.put_many(3, LARGE).await;

@@ -224,9 +224,10 @@ pub(crate) async fn delete_strays(shared: &Shared, disk: &Disk) -> Result<(), St
 }
 
 /// Moves all files of a disk to the other disks. A file that cannot be moved does not hold up the
-/// rest: the first such error is returned at the end.
+/// rest: the first such error is returned at the end. Trash that fits nowhere is given up.
 async fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), StoreError> {
     let mut result = Ok(());
+    let mut is_only_room_lacking = true;
     for byte in 0..=u8::MAX {
         let listed = Arc::clone(disk);
         let shelf = shared.run_blocking(move |_| listed.shelf(byte)).await;
@@ -241,16 +242,35 @@ async fn move_all_files(shared: &Arc<Shared>, disk: &Arc<Disk>) -> Result<(), St
             if let Some((_, location)) = file.await?
                 && location.disk == disk.id
             {
-                let copied = copy_to_another_disk(shared, hash)
-                    .await
-                    .map_err(to_store_error);
-                result = result.and(copied);
+                if let Err(error) = copy_to_another_disk(shared, hash).await {
+                    is_only_room_lacking &= error.kind() == io::ErrorKind::StorageFull;
+                    result = result.and(Err(to_store_error(error)));
+                }
                 // The database now lists the copy, so the original is a stray (unlisted) file.
                 delete_strays(shared, disk).await?;
             }
         }
     }
+
+    if result.is_err() && is_only_room_lacking && may_give_up_trash(shared, disk) {
+        shared.give_up_trash_on(disk.id).await?;
+        if shared.usage_of(disk).files == 0 {
+            return Ok(());
+        }
+    }
     result
+}
+
+/// Returns whether nothing but trash keeps a further disk from being empty, and no other disk is
+/// out of order that might take it later.
+fn may_give_up_trash(shared: &Shared, disk: &Disk) -> bool {
+    let usage = shared.usage_of(disk);
+    let mut others = shared.disks.further();
+    others.retain(|other| other.id != disk.id && !other.is_emptying());
+    disk.is_emptying()
+        && usage.trashed_bytes == usage.bytes
+        && !others.is_empty()
+        && others.iter().all(|other| other.takes_files())
 }
 
 /// Copies the file of a block to the best disk, and commits its new location. Does nothing if the

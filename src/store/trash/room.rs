@@ -52,6 +52,24 @@ impl Shared {
         Ok(())
     }
 
+    /// Removes all entries that have a file on `disk`, except for held ones.
+    pub(crate) async fn give_up_trash_on(self: &Arc<Self>, disk: DiskId) -> Result<(), StoreError> {
+        let place = Place::Files(disk);
+        let mut next = BTreeMap::new();
+        loop {
+            let search = self.run_reading(move |shared| {
+                let keys = shared.choose_next_entries(Need::Margin, place, u64::MAX, &mut next)?;
+                Ok((keys, next))
+            });
+            let (keys, advanced) = search.await?;
+            if keys.is_empty() {
+                return Ok(());
+            }
+            next = advanced;
+            self.remove_entries(keys).await?;
+        }
+    }
+
     /// Removes entries until `place` has the room that `need` asks for, or until no entry would
     /// help. The search continues at `cursor`.
     async fn relieve_shortage(
