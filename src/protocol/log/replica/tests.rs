@@ -17,6 +17,22 @@ fn all_nodes_join_a_founder_and_become_voters() {
 }
 
 #[test]
+fn voters_that_cannot_resign_still_give_a_learner_a_vote() {
+    let mut net = founded(6, 3);
+    net.crash(2);
+    // Whichever of the two leads, it wants to resign, and the majority needs it.
+    for place in [0, 1] {
+        net.with(place, |replica, world, _| {
+            replica.on_reachability(false, true, world.now.instant)
+        });
+    }
+
+    let learner = net.add(Disk::default());
+    net.start(learner);
+    net.until("the learner votes", |net| net.replica(learner).is_voter());
+}
+
+#[test]
 fn both_channels_are_delivered_alike_by_voters_and_learners() {
     let mut net = founded(4, 9);
     let said: BTreeSet<MessageId> = (0..30)

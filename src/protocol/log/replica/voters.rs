@@ -229,8 +229,8 @@ impl Replica {
         if self.may_seek_vote() && self.reconfigure_at <= now {
             self.ask_for_vote(world, &epoch, out);
         }
-        if self.is_voter() && epoch.voters.len() > 1 && self.should_resign(&epoch, world.network) {
-            self.resigns_in_epoch = Some(epoch.number);
+        if self.is_voter() {
+            self.review_resignation(&epoch, world.network);
         }
         if !self.is_voter() && !self.is_retiring() {
             return;
@@ -240,6 +240,21 @@ impl Replica {
         // A node that has just restarted is silent until a quorum has confirmed its disk.
         if !self.is_silent() {
             self.prepare_next_epoch(world, &epoch, out);
+        }
+    }
+
+    /// Begins this voter's resignation, or withdraws it if it is no longer wanted or possible.
+    ///
+    /// A voter that resigns proposes no other change. So a leader that held on to an impossible
+    /// resignation would block the very changes that restore a live majority without it.
+    fn review_resignation(&mut self, epoch: &Epoch, network: &dyn Network) {
+        if self.should_resign(epoch, network)
+            && self.sees_majority_of(&epoch.without(self.me), network)
+        {
+            self.resigns_in_epoch = Some(epoch.number);
+        } else if self.is_retiring() && self.fitness != Fitness::Stopping {
+            self.resigns_in_epoch = None;
+            self.ordered.propose_epoch(None);
         }
     }
 
