@@ -60,7 +60,8 @@ pub struct Connection {
 /// The options of a command whose change may have consequences that it does not name.
 #[derive(Debug, Args)]
 pub(crate) struct Confirming {
-    /// Do not ask before ending a link, a host name, a password or a Deny
+    /// Do not ask before ending a link, a host name, a password or a Deny, or before publishing
+    /// what looks like the wrong folder
     #[arg(long)]
     yes: bool,
     #[command(flatten)]

@@ -8,6 +8,7 @@ pub(crate) mod purge;
 pub(crate) mod releases;
 pub(crate) mod tail;
 pub(crate) mod traffic;
+mod wrong_folder;
 
 use std::path::PathBuf;
 

@@ -19,12 +19,13 @@ mod host_features;
 mod netlify;
 mod release;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use awc::http::Method;
 pub use gossip_cdn_schema::site::Release;
 pub use gossip_cdn_schema::site::admin::RolloutResponse;
-use gossip_cdn_schema::site::{Series, SiteHead};
+use gossip_cdn_schema::site::{Index, Series, SiteHead};
 use tokio::time::{Instant, sleep};
 
 pub use self::build::{Build, Dialect};
@@ -117,6 +118,20 @@ impl Client {
     pub async fn site_head(&self, site: &str, series: Series) -> Result<Option<SiteHead>, Error> {
         let object = release::read_json(self, site, &series.head()).await?;
         Ok(object.map(|(head, _etag)| head))
+    }
+
+    /// Returns the paths of the files in the live release of a site. The set is empty if the site
+    /// has no release, or if the index of that release was deleted.
+    pub async fn live_paths(&self, site: &str) -> Result<BTreeSet<String>, Error> {
+        let head = self.site_head(site, Series::Releases).await?;
+        let Some(live) = head.as_ref().and_then(|head| head.releases.first()) else {
+            return Ok(BTreeSet::new());
+        };
+        let key = live.index_key(Series::Releases);
+        match release::read_json::<Index>(self, site, &key).await? {
+            Some((index, _etag)) => Ok(index.files.into_keys().collect()),
+            None => Ok(BTreeSet::new()),
+        }
     }
 
     /// Waits until all live nodes serve `release`, or the `preview` with that name, but for a

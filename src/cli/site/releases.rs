@@ -6,7 +6,7 @@ use std::process::Command;
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_client::publish::{Build, Dialect, Publication, Published};
-use gossip_cdn_schema::buckets::BucketResponse;
+use gossip_cdn_schema::buckets::{BucketResponse, KeysResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::site::admin::{RolloutResponse, SitesResponse};
 use gossip_cdn_schema::site::redirects::is_within;
@@ -15,7 +15,7 @@ use gossip_cdn_schema::time::rfc3339;
 use serde_json::json;
 
 use super::checks::{self, Detail};
-use super::{ShowArgs, path_of, report_rollout};
+use super::{ShowArgs, path_of, report_rollout, wrong_folder};
 use crate::bucket::{links, make, name};
 use crate::client::{Client, with_query};
 use crate::credentials::Confirming;
@@ -171,7 +171,7 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     } else {
         Dialect::Netlify
     };
-    let build = Build::read(arguments.folder, dialect).await?;
+    let build = Build::read(arguments.folder.clone(), dialect).await?;
     for warning in &build.warnings {
         screen.note(warning);
     }
@@ -187,14 +187,18 @@ pub(crate) async fn publish(screen: &Screen, arguments: PublishArgs) -> Outcome 
     } else {
         arguments.connection.client().await?
     };
-    let bucket = prepare_bucket(&client, &update, &build, preview).await?;
-
     let publication = Publication {
         preview,
         message: message.as_deref(),
         withdraws: arguments.withdraw,
         ..Publication::new(&client, site)
     };
+    wrong_folder::check(screen, &publication, &arguments.folder, &build).await?;
+    let bucket = match prepare_bucket(&client, &update, &build, preview).await {
+        Ok(bucket) => bucket,
+        Err(error) => return Err(explain_missing_site(&client, site, error).await),
+    };
+
     let published = upload(screen, publication, &build).await?;
     let is_new_site = !bucket.site;
     if is_new_site || update.changes_domains() {
@@ -271,6 +275,26 @@ async fn prepare_bucket(
         update.check(client).await?;
     }
     Ok(bucket)
+}
+
+/// Adds the remedy to `error` if access was denied and `site` does not exist, because only an admin
+/// can create a site.
+async fn explain_missing_site(client: &Client, site: &str, error: CommandError) -> CommandError {
+    let CommandError::Denied(why) = &error else {
+        return error;
+    };
+    let route = format!("/-/buckets/{site}?limit=1");
+    let is_missing = match client.json::<KeysResponse>(&route).await {
+        Ok(page) => !page.bucket.site && page.bucket.site_names.is_empty(),
+        Err(CommandError::NotFound(_)) => true,
+        Err(_) => false,
+    };
+    if !is_missing {
+        return error;
+    }
+    CommandError::Denied(format!(
+        "the site {site} does not exist yet, and an admin must publish it once with --domain: {why}"
+    ))
 }
 
 /// Publishes `build` with a progress bar. Warns if old files could not be deleted.

@@ -72,6 +72,11 @@ impl Build {
             .map_err(|error| Error::Failed(error.to_string()))?
     }
 
+    /// Returns the paths of the files that are published, relative to the folder.
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
+        self.files.keys().map(String::as_str)
+    }
+
     /// Does the work of [`Self::read`]. Blocks.
     fn scan(root: PathBuf, dialect: Dialect) -> Result<Self, Error> {
         let mut build = Self {
@@ -109,7 +114,7 @@ impl Build {
         }
         if !build.files.contains_key("index.html") {
             build.warnings.push(format!(
-                "{root} has no index.html; is it the folder that your build has written?"
+                "{root} has no index.html, which is the home page of a site"
             ));
         }
         Ok(build)

@@ -6,6 +6,7 @@ use gossip_cdn_cluster::{Node, ROOT, alive, eventually};
 use gossip_cdn_world::thread;
 
 use super::folder::{Folder, NAME, admin, visit, visit_with};
+use crate::commands::cli::{at, run_with};
 use crate::virtual_time;
 
 /// A site whose page names a script that no other release has.
@@ -123,7 +124,7 @@ fn a_folder_that_cannot_be_published_changes_nothing() {
         (linked, "symbolic link"),
         (Folder::with(&[("readyz", "")]), "answers that path itself"),
         (
-            Folder::with(&["a", "b", "c", "d"].map(|path| (path, ""))),
+            Folder::with(&["index.html", "b", "c", "d"].map(|path| (path, ""))),
             "quota",
         ),
     ] {
@@ -161,6 +162,105 @@ fn a_release_is_refused_if_somebody_has_deleted_a_file_that_it_would_reuse() {
     );
     build(2).publish(&node, &["--withdraw"]).expect(0);
     assert_eq!(visit(&node, "/same.css").text(), "style");
+}
+
+#[test]
+fn a_folder_without_the_home_page_of_the_live_release_needs_a_confirmation() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    build(1).publish(&node, &[]).expect(0);
+    let before = node.read("/-/buckets/site").json();
+    let project = Folder::with(&[("reports/build.json", "token"), ("dist/index.html", "")]);
+    let reports = format!("{}/reports/", project.path());
+    let publish = |flags: &[&str]| admin(&node, &[&["publish", &reports, "site"], flags].concat());
+    for flags in [&[][..], &["--preview", "pr-7"], &["--withdraw"]] {
+        let said = publish(flags).expect(4).said;
+        let likely = format!("did you mean {}/dist/?", project.path());
+        for text in ["without index.html", &likely, "--yes"] {
+            assert!(said.contains(text), "{said}");
+        }
+    }
+    assert_eq!(node.read("/-/buckets/site").json(), before);
+
+    publish(&["--yes"]).expect(0);
+    assert_eq!(visit(&node, "/build.json").text(), "token");
+    publish(&[]).expect(0);
+}
+
+#[test]
+fn the_source_of_a_project_needs_a_confirmation_until_the_live_release_has_it() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    for sign in ["node_modules/a/a.js", "hugo.toml", "astro.config.mjs"] {
+        Folder::with(&[("index.html", ""), (sign, "")])
+            .publish(&node, &[])
+            .expect(4);
+    }
+    let project = Folder::with(&[
+        ("index.html", "source"),
+        ("package.json", "{}"),
+        ("dist/index.html", "built"),
+    ]);
+    let said = project.publish(&node, &[]).expect(4).said;
+    let likely = format!("did you mean {}/dist/?", project.path());
+    assert!(
+        said.contains("package.json") && said.contains(&likely),
+        "{said}"
+    );
+    assert_eq!(node.read("/-/buckets/site").status, 404);
+
+    project.publish(&node, &["--yes"]).expect(0);
+    project.publish(&node, &[]).expect(0);
+    project.write("node_modules/a/a.js", "");
+    project.publish(&node, &[]).expect(4);
+}
+
+#[test]
+fn a_first_release_without_a_home_page_gets_only_a_warning() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let folder = Folder::with(&[("example/package.json", "{}")]);
+    let said = folder.publish(&node, &[]).expect(0).said;
+    assert!(said.contains("has no index.html"), "{said}");
+}
+
+#[test]
+fn a_key_that_cannot_read_the_live_release_must_confirm_the_source_of_a_project() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    build(1)
+        .publish(&node, &["--domain", "*.try.example.org"])
+        .expect(0);
+    let create = ["key", "create", "ci", "--previews", "site", "--json"];
+    let issued = admin(&node, &create).expect(0).json();
+    let [id, secret] = ["id", "secret"].map(|field| issued[field].as_str().unwrap());
+    let key = format!("{id}:{secret}");
+    let project = Folder::with(&[("index.html", ""), ("package.json", "{}")]);
+    for (flags, code) in [(&[][..], 4), (&["--yes"], 0)] {
+        let words = [
+            &["publish", project.path(), "site", "--preview", "a"],
+            flags,
+        ]
+        .concat();
+        run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &words).expect(code);
+    }
+}
+
+#[test]
+fn a_pipeline_is_told_that_an_admin_must_create_its_site() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let key = node.issue(&["read,write,delete:site"]);
+    let folder = build(1);
+    let is_told = |flags: &[&str]| {
+        let words = [&["publish", folder.path(), "site"], flags].concat();
+        let ended = run_with(at(&node), &[("GOSSIP_CDN_KEY", &key)], &words);
+        ended.expect(1).said.contains("does not exist yet")
+    };
+    assert!(is_told(&["--domain", NAME]));
+    assert!(is_told(&[]));
+    folder.publish(&node, &[]).expect(0);
+    assert!(!is_told(&["--domain", "other.example.org"]));
 }
 
 #[test]
