@@ -448,7 +448,12 @@ async fn plan_blob(
     // An object is copied by its path, which must still lead to this id.
     if let (Some(bucket), Some(key)) = (current.bucket, current.key) {
         let path = KeyRef { bucket, key };
-        let page = path.file(client).await?;
+        let page = match path.file(client).await {
+            Ok(page) => page,
+            // The file was moved or deleted. `Usage` means that a folder has its name now.
+            Err(CommandError::NotFound(_) | CommandError::Usage(_)) => return Err(not_current),
+            Err(error) => return Err(error),
+        };
         let id = blob.id.to_string();
         if !page.objects.iter().any(|object| object.id == id) {
             return Err(not_current);

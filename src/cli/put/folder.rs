@@ -119,8 +119,13 @@ impl FolderUpload<'_> {
 
         let folder = self.key_ref("");
         if !changes.replaced.is_empty() {
+            let listing = if bucket.keep_versions == "off" {
+                "trash ls"
+            } else {
+                "ls --versions"
+            };
             screen.note(&printable(&format!(
-                "replaced {}; `gossip-cdn trash ls {folder}` shows what can be brought back",
+                "replaced {}; `gossip-cdn {listing} {folder}` shows what can be brought back",
                 counted(changes.replaced.len(), "file")
             )));
         }

@@ -314,11 +314,17 @@ fn nothing_matched(path: &TrashPath, request: &TrashRestoreRequest) -> CommandEr
                 .into(),
         );
     }
-    CommandError::NotFound(format!(
+    let mut text = format!(
         "nothing was restored, because no file in {} matches; see `gossip-cdn trash ls`, or use a \
          backup",
         describe(path)
-    ))
+    );
+    if matches!(path, TrashPath::Objects { .. }) {
+        text += &printable(&format!(
+            ". If the bucket keeps versions, see `gossip-cdn ls --versions {path}`"
+        ));
+    }
+    CommandError::NotFound(text)
 }
 
 /// Returns the error for a restore that may lack files, because the trash has erased some that were

@@ -307,6 +307,37 @@ fn the_opposite_of_a_move_that_is_under_way_deletes_nothing() {
 }
 
 #[test]
+fn put_and_the_trash_point_to_the_versions_of_a_bucket_that_keeps_them() {
+    let _world = virtual_time();
+    let node = filled();
+    command(&node, "bucket set files --keep-versions 30d", 0);
+    let folder = Folder::with(&[("1", "newer")]);
+    let said = command(&node, &format!("put {}/ --to files/a", folder.path()), 0).said;
+    assert!(
+        said.contains("`gossip-cdn ls --versions files/a/`"),
+        "{said}"
+    );
+    let said = command(&node, "trash restore files/a/1", 3).said;
+    assert!(
+        said.contains("`gossip-cdn ls --versions files/a/1`"),
+        "{said}"
+    );
+}
+
+#[test]
+fn cp_of_an_earlier_version_names_get_and_put_even_after_a_move() {
+    let _world = virtual_time();
+    let node = filled();
+    command(&node, "bucket set files --keep-versions 30d", 0);
+    node.write("/files/c", b"newer");
+    let earlier = &command(&node, "ls --versions files/c --json", 0).json()["versions"][1];
+    let copy = format!("cp {} files/copy", earlier["id"].as_str().unwrap());
+    command(&node, "mv files/c files/d", 0);
+    let said = command(&node, &copy, 2).said;
+    assert!(said.contains("use `get` and `put`"), "{said}");
+}
+
+#[test]
 fn ls_lists_versions_for_get_and_a_dry_run_restores_none() {
     let _world = virtual_time();
     let node = filled();
