@@ -211,7 +211,8 @@ async fn verify(
 /// Returns the error for an upload that got no response after `bytes_sent` bytes.
 ///
 /// If a node refuses an upload before it has read all of it, it closes the connection, and its
-/// response is lost. So in that case the error lists the probable reasons.
+/// response is lost. That looks the same as a node that has stopped, so the error lists the
+/// probable reasons.
 fn upload_error(node: &NodeUrl, bytes_sent: u64, error: &SendRequestError) -> Error {
     let is_broken_connection = matches!(
         error,
@@ -219,9 +220,10 @@ fn upload_error(node: &NodeUrl, bytes_sent: u64, error: &SendRequestError) -> Er
     );
     if is_broken_connection && bytes_sent > 0 {
         return Error::Failed(format!(
-            "{node} aborted the upload ({error}): the file may be larger than its --max-blob, its \
-             disk may be full, or the access key may be missing or lack the right; see \
-             `gossip-cdn doctor` and the node's log"
+            "{node} aborted the upload ({error}): the node may have stopped, the file may be \
+             larger than its --max-blob, its disk may be full, or the access key may be missing or \
+             lack the right; see `gossip-cdn doctor` and the node's log. Running the command again \
+             sends the files that a bucket still lacks"
         ));
     }
     Error::of_send(node, error)
