@@ -268,7 +268,7 @@ impl Judge {
                 continue;
             }
 
-            // The tail does not have this slot yet, so a retry under another key waits for the next.
+            // The tail lacks this slot, so a retry under another key waits for the next one.
             let is_other_attempt =
                 |outcome: &Outcome| request.id.is_same_under_other_key(outcome.request);
             if slot.list.iter().any(is_other_attempt) {
