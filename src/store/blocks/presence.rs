@@ -266,7 +266,9 @@ fn has_tree(file: &DiskFile, size: u64, nodes: &[u8]) -> bool {
     file.read_exact_at(size, &mut stored).is_ok() && stored == nodes
 }
 
-/// Runs [`adopt_file`] on the blocking pool, and guards the block against deletion meanwhile.
+/// Verifies a file that `disk` already has for the block `hash`, and returns the row that makes it
+/// this node's copy; `None` if there is no such file. It runs [`adopt_file`] on the blocking pool,
+/// and guards the block against deletion meanwhile.
 pub(crate) async fn prepare_adoption(
     shared: &Arc<Shared>,
     disk: &Arc<Disk>,

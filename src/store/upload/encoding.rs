@@ -2,6 +2,10 @@
 //!
 //! No other node can check one shard against the block's hash. So the very bytes that were hashed
 //! are decoded again, in sets that together include every shard.
+//!
+//! A block is cut into *stripes*, and each stripe is encoded as one *unit* for each shard. A shard
+//! is its unit of every stripe, followed by a *label* that names the block, the code and the
+//! shard's index. `shards/striping.rs` has a picture.
 
 use std::io;
 use std::ops::Range;
@@ -90,11 +94,11 @@ async fn compute(
         uploads.push(upload);
     }
 
-    for stripes in runs(striping) {
+    for run in runs(striping) {
         let staged = Arc::clone(staged);
-        let splitting = spawn_blocking(move || split(&staged, striping, stripes));
-        for units in splitting.await?? {
-            for (upload, unit) in uploads.iter_mut().zip(units) {
+        let splitting = spawn_blocking(move || split(&staged, striping, run));
+        for units_of_stripe in splitting.await?? {
+            for (upload, unit) in uploads.iter_mut().zip(units_of_stripe) {
                 upload.write(unit).await?;
             }
         }

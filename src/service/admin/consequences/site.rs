@@ -25,7 +25,9 @@ pub enum NamedReleases {
 }
 
 impl NamedReleases {
-    fn includes(self, release: &Release) -> bool {
+    /// Returns whether `release` needs no warning, because the request means to show it, or because
+    /// it will be deleted first.
+    fn accounts_for(self, release: &Release) -> bool {
         match self {
             Self::Nothing => false,
             Self::Upload(upload) => release.upload == upload,
@@ -319,7 +321,7 @@ impl Service {
             (Series::Previews, "previews"),
         ] {
             let head = self.site_head(name, series).await?.unwrap_or_default();
-            if head.all().all(|release| named.includes(release)) {
+            if head.all().all(|release| named.accounts_for(release)) {
                 continue;
             }
             consequences.push(Consequence {
