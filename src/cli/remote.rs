@@ -299,3 +299,38 @@ pub(crate) fn children<'a, 'input>(
 pub(crate) fn text_of<'a>(element: Node<'a, '_>, name: &str) -> Option<&'a str> {
     children(element, name).next()?.text()
 }
+
+/// Returns `cursor`, which was read from the listing `page`, if a further page follows. Returns
+/// `None` after the last page. Fails if the page does not say which it is, or has no cursor
+/// although it is not the last, so that a part of a list is never taken for the whole.
+pub(crate) fn next_page<T>(page: Node<'_, '_>, cursor: Option<T>) -> Result<Option<T>, S3Error> {
+    match text_of(page, "IsTruncated") {
+        Some("false") => Ok(None),
+        Some("true") if cursor.is_some() => Ok(cursor),
+        _ => Err(S3Error::other(
+            "a listing of the other server may be incomplete, and does not say where it continues",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_ends_only_with_a_page_that_says_so() {
+        let next = |content: &str, cursor: Option<&'static str>| {
+            let text = format!("<ListBucketResult>{content}</ListBucketResult>");
+            let page = Document::parse(&text).unwrap();
+            next_page(page.root_element(), cursor).ok()
+        };
+        let last = "<IsTruncated>false</IsTruncated>";
+        let truncated = "<IsTruncated>true</IsTruncated>";
+
+        assert_eq!(next(last, None), Some(None));
+        assert_eq!(next(last, Some("a")), Some(None));
+        assert_eq!(next(truncated, Some("a")), Some(Some("a")));
+        assert_eq!(next(truncated, None), None);
+        assert_eq!(next("", None), None);
+    }
+}

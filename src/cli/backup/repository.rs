@@ -11,7 +11,7 @@ use rusty_s3::Method;
 use crate::client::{chunk, collect};
 use crate::error::CommandError;
 use crate::remote::{
-    Region, RemoteServer, S3Error, children, header, parse_xml, text_of, with_retries,
+    Region, RemoteServer, S3Error, children, header, next_page, parse_xml, text_of, with_retries,
 };
 
 /// Most bytes of an object. An index of this size has over 20 million pieces.
@@ -160,7 +160,8 @@ impl Repository {
                 };
                 objects.insert(name.to_owned(), time);
             }
-            cursor = text_of(page.root_element(), "NextContinuationToken").map(str::to_owned);
+            let token = text_of(page.root_element(), "NextContinuationToken");
+            cursor = next_page(page.root_element(), token)?.map(str::to_owned);
             if cursor.is_none() {
                 return Ok(objects);
             }

@@ -23,7 +23,7 @@ use rusty_s3::Method;
 
 use crate::client::collect;
 use crate::remote::{
-    Pairs, RemoteServer, S3Error, children, header, parse_xml, text_of, with_retries,
+    Pairs, RemoteServer, S3Error, children, header, next_page, parse_xml, text_of, with_retries,
 };
 
 /// The server from which an import copies.
@@ -496,12 +496,7 @@ fn parse_cursor(
     if let Some(id) = text_of(root, "NextVersionIdMarker") {
         cursor.insert("version-id-marker".to_owned(), id.to_owned());
     }
-
-    match text_of(root, "IsTruncated") {
-        Some("false") => Ok(None),
-        Some("true") if !cursor.is_empty() => Ok(Some(cursor)),
-        _ => Err(malformed_listing()),
-    }
+    next_page(root, Some(cursor).filter(|cursor| !cursor.is_empty()))
 }
 
 /// Decodes a key in a listing. S3's URL encoding writes a space as `+`.
