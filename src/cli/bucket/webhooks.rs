@@ -51,6 +51,9 @@ pub(crate) struct SetArgs {
     /// network; can be repeated, and replaces the earlier list
     #[arg(long = "bucket", value_name = "BUCKET", value_parser = path_text)]
     buckets: Vec<String>,
+    /// Empty the list of `--bucket`; rules that already send events here stay
+    #[arg(long, conflicts_with = "buckets")]
+    no_buckets: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -92,12 +95,13 @@ async fn set(screen: &Screen, arguments: SetArgs) -> Result<(), CommandError> {
         Some(file) => Some(read_token(file)?),
         None => None,
     };
+    let replaces_buckets = arguments.no_buckets || !arguments.buckets.is_empty();
     let request = WebhookRequest {
         url: arguments.url,
         token,
         secret: None,
         max_waiting: arguments.max_waiting,
-        buckets: Some(arguments.buckets).filter(|buckets| !buckets.is_empty()),
+        buckets: replaces_buckets.then_some(arguments.buckets),
     };
 
     let client = arguments.connection.admin().await?;

@@ -186,6 +186,10 @@ fn the_admin_of_a_bucket_uses_only_a_webhook_that_names_it() {
     let refused = point(&ann);
     assert!(refused.status == 403 && refused.text().contains("--bucket ann"));
     set(&["--bucket", "ann"]);
+    set(&["--no-buckets"]);
+    assert_eq!(point(&ann).status, 403);
+    set(&["--bucket", "ann"]);
+    set(&[]);
     done(point(&ann));
 
     // A later bucket of that name inherits nothing.
