@@ -95,7 +95,7 @@ impl Plan<'_> {
 
     /// Adds the consequences of revoking or replacing `key`: its rights end, and so do its links.
     async fn plan_end_of(&mut self, key: &IssuedKey) -> Result<(), Error> {
-        let end_of_links = self.service.side_effects_of_revoking(key.id).await?;
+        let end_of_links = self.service.side_effects_of_revoking(key).await?;
         let end_of_rights = key_fact(&key.public_id(), &key.scope).ends();
         self.consequences.extend(end_of_links);
         self.consequences.extend(end_of_rights);

@@ -1,12 +1,9 @@
 //! The commands that end an access key: `key revoke` and `key rotate`.
 
-use std::iter;
-
 use awc::http::Method;
 use clap::Args;
 use gossip_cdn_schema::access::AccessKeyResponse;
 use gossip_cdn_schema::access::consequences::Topic;
-use gossip_cdn_schema::access::{ExplanationResponse, Verdict};
 use gossip_cdn_schema::keys::escaped;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::time::Span;
@@ -14,7 +11,7 @@ use gossip_cdn_schema::time::Span;
 use super::audit::{grant_table, grants_made_by};
 use super::names::key_id;
 use super::variables_of;
-use crate::client::{Client, with_query};
+use crate::client::Client;
 use crate::error::Tally;
 use crate::files::remove::delete;
 use crate::screen::{Screen, Verbatim, printable};
@@ -94,41 +91,7 @@ pub(super) async fn revoke(screen: &Screen, arguments: RevokeArgs) -> Outcome {
 }
 
 async fn revoke_all(screen: &Screen, client: &Client, ids: &[String]) -> Outcome {
-    let mut tally = Tally::default();
-    for id in ids {
-        // The node knows the rights of a key only until it is revoked.
-        let warning = warning_about_links(client, id).await;
-        let errors = delete(screen, client, "/-/keys", iter::once(escaped(id))).await?;
-        if let Some(warning) = warning
-            && errors.exit_code() == 0
-        {
-            screen.note(&warning);
-        }
-        tally = tally.and(errors);
-    }
-    Ok(tally)
-}
-
-/// Returns a warning that the holder of the key `id` may know the links of other keys. Returns
-/// `None` if the node says that this key cannot list them.
-async fn warning_about_links(client: &Client, id: &str) -> Option<String> {
-    let query = [
-        ("who", Some(id.to_owned())),
-        ("action", Some("gossip:ManageAccess".to_owned())),
-        ("path", Some(String::new())),
-    ];
-    let path = with_query("/-/explanation", &query);
-    let opening = match client.json::<ExplanationResponse>(&path).await {
-        Ok(explanation) if matches!(explanation.verdict, Verdict::Refused) => return None,
-        Ok(_) => format!("{id} had the admin right, so"),
-        // The node does not explain a key that has expired, for example.
-        Err(_) => format!("if {id} had the admin right,"),
-    };
-    Some(printable(&format!(
-        "{opening} its holder could read the URLs of everybody's stored links, and those of other \
-         keys still work. List them with `gossip-cdn share ls`, end each with `gossip-cdn share \
-         revoke ID`, and share again"
-    )))
+    delete(screen, client, "/-/keys", ids.iter().map(|id| escaped(id))).await
 }
 
 /// Issues the successor of a key, and prints its id and its secret.

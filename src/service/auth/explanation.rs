@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use gossip_cdn_protocol::model::grant::IssuedKey;
 use gossip_cdn_protocol::model::grant::identity::{Identities, Subject};
 use gossip_cdn_protocol::model::grant::policy::{
     Action, ActionKind, Claim, Query, Requester, Target, Truth, decide,
@@ -76,6 +77,27 @@ impl Service {
             circumstances: None,
         };
         Ok(decide(&query, &requester).allowed)
+    }
+
+    /// Returns whether `key` may list everybody's stored links, at least under some conditions and
+    /// before it has expired. Returns `true` if that cannot be decided.
+    pub(crate) fn may_list_all_links(&self, key: &IssuedKey) -> bool {
+        let principal = Principal::from(Identity::Issued(Arc::new(key.clone())));
+        let authorizer = &self.blobs.authorizer;
+        let Ok(identities) = authorizer.identities() else {
+            return true;
+        };
+        let Ok(requester) = authorizer.requester(&principal, &identities) else {
+            return true;
+        };
+        let query = Query {
+            action: Action::ManageAccess,
+            target: Target::Node,
+            bucket: &BucketConfig::default(),
+            acl: None,
+            circumstances: None,
+        };
+        decide(&query, &requester).allowed != Truth::No
     }
 
     /// Says whether `who` may do `action` on `path`, and which statement decides that.

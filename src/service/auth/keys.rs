@@ -247,7 +247,7 @@ impl Service {
             Err(_) => return Err(LedgerError::Unknown.into()),
         };
         // A store that cannot list the links must not prevent a revocation.
-        let links = self.side_effects_of_revoking(key.id).await;
+        let links = self.side_effects_of_revoking(&key).await;
         let mut consequences = links.unwrap_or_default();
         consequences.extend(key_fact(&public_id, &key.scope).ends());
         self.accept(consent, consequences)?;

@@ -195,6 +195,33 @@ fn a_new_root_key_ends_the_links_of_the_old_one_also_those_of_a_node_that_is_gon
 }
 
 #[test]
+fn revoking_an_admin_warns_of_the_links_of_other_keys() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    node.write("/app/a", b"a");
+    let warning = "leaves the links of other keys working";
+    let is_warned_by_command = |may: &str| {
+        let key = node.issue(&[may]);
+        let ended = run(at(&node), &["key", "revoke", key_id(&key)]).expect(0);
+        ended.said.contains(warning)
+    };
+    assert!(!is_warned_by_command("admin"), "there is no link yet");
+
+    link(&node, ROOT, &json!({"bucket": "app", "key": "a"}));
+    assert!(is_warned_by_command("admin"));
+    assert!(!is_warned_by_command("admin:app"));
+    assert!(!is_warned_by_command("read"));
+
+    // The console and setup files revoke keys below the command, and must say the same.
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("setup.toml");
+    std::fs::write(&file, "[buckets.app]\n").unwrap();
+    node.issue(&["admin"]);
+    let words = ["apply", "--prune", "--yes", file.to_str().unwrap()];
+    assert!(run(at(&node), &words).expect(0).said.contains(warning));
+}
+
+#[test]
 fn an_invitation_is_listed_and_ends_if_it_is_revoked_or_its_admin_key_is_replaced() {
     let _world = virtual_time();
     let mut node = Node::locked();

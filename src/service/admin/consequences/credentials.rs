@@ -1,16 +1,16 @@
 //! Keys, links and invitations as facts, and what ends together with a key, a role or a bucket.
 
-use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::identity::Identities;
 use gossip_cdn_protocol::model::grant::ledger::IssuedInvitation;
 use gossip_cdn_protocol::model::grant::scope::KeyScope;
 use gossip_cdn_protocol::model::grant::stored_link::StoredLink;
+use gossip_cdn_protocol::model::grant::{IssuedKey, KeyId};
 use gossip_cdn_schema::keys::path_of;
 use gossip_cdn_schema::plural::counted;
 use percent_encoding::percent_decode_str;
 
 use super::owner::access_log_fact;
-use super::{Consequence, Fact, Kind, Topic, changes_of_bucket};
+use super::{Consequence, Effect, Fact, Kind, Topic, changes_of_bucket};
 use crate::buckets::BucketConfig;
 use crate::{Error, Service};
 
@@ -57,17 +57,35 @@ impl Service {
         Ok(links)
     }
 
-    /// Returns a consequence for each stored link that ends if the key `id` is revoked.
-    pub async fn side_effects_of_revoking(&self, id: KeyId) -> Result<Vec<Consequence>, Error> {
-        let mut links = self.valid_links().await?;
+    /// Returns a consequence for each stored link that ends if `key` is revoked. If its holder may
+    /// know links that do not end, a further one says so.
+    pub async fn side_effects_of_revoking(
+        &self,
+        key: &IssuedKey,
+    ) -> Result<Vec<Consequence>, Error> {
+        let links = self.valid_links().await?;
         let access = self.driver.access()?;
-        links.retain(|link| {
+        let (ending, lasting): (Vec<_>, Vec<_>) = links.into_iter().partition(|link| {
             // A rotation passes the links of a key on to its successor. So a link also ends with
             // any successor of its creator.
             let creator = link.creator.id();
-            access.ledger().lineage(creator).any(|key| key == id)
+            access.ledger().lineage(creator).any(|id| id == key.id)
         });
-        Ok(ends_of(&links).collect())
+
+        let mut consequences = Vec::from_iter(ends_of(&ending));
+        if !lasting.is_empty() && self.may_list_all_links(key) {
+            consequences.push(Consequence {
+                effect: Effect::Changes,
+                topic: Topic::Link,
+                path: String::new(),
+                text: format!(
+                    "leaves the links of other keys working, whose URLs the key {} could read as \
+                     an admin; revoke them (`gossip-cdn share ls` lists them), and share again",
+                    key.public_id()
+                ),
+            });
+        }
+        Ok(consequences)
     }
 
     /// Returns a consequence for each stored link that ends if the identities become `after`,
