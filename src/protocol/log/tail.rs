@@ -162,9 +162,14 @@ impl Tail {
     /// same answer. Returns `None` if the leader has to decide the request. `period` is the
     /// numbered stretch of the log in which the retry is made.
     pub(crate) fn answer_to(&self, request: RequestId, period: u64) -> Option<&Decided> {
-        let Some(decided) = self.outcome_of(request) else {
-            return self.write_under_other_key(request);
-        };
+        let own = self.outcome_of(request);
+        // An attempt that took effect counts, even if one under this data key was rejected before.
+        if own.is_none_or(|decided| matches!(decided.verdict, Verdict::Rejected(_)))
+            && let Some(written) = self.write_under_other_key(request)
+        {
+            return Some(written);
+        }
+        let decided = own?;
         // A lack of room is temporary, so an attempt in a later period is judged again.
         if decided.verdict == Verdict::Rejected(Rejection::NoRoom) && decided.period < period {
             return None;
@@ -408,6 +413,24 @@ mod tests {
                 verdict: repeated
             })
         );
+    }
+
+    #[test]
+    fn an_upload_that_took_effect_under_another_key_outweighs_an_earlier_rejection() {
+        let under_other_key = 7 | (1 << 40);
+        let repeated = Verdict::Repeated {
+            version: write(&Record::default(), node(1), 5, payload(1)).id(),
+            replaced: false,
+        };
+        for rejection in [Rejection::NoRoom, Rejection::Exists] {
+            let mut tail = tail([], usize::MAX);
+            tail.add(1, &outcomes(0, 7, Verdict::Rejected(rejection)), START);
+            tail.add(2, &outcomes(0, under_other_key, repeated.clone()), START);
+            for period in [0, 1] {
+                let answer = tail.answer_to(request(7), period);
+                assert_eq!(answer.map(|decided| &decided.verdict), Some(&repeated));
+            }
+        }
     }
 
     #[test]
