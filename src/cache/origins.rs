@@ -114,7 +114,7 @@ pub struct Origin {
 
 impl OriginConfig {
     /// Returns the purge target for all responses of this origin under `domain`, which may be a
-    /// wildcard. As in the cache key, an origin is known by its first URL, and not by its site.
+    /// wildcard. As in the cache key, an origin is known by its first URL.
     pub fn purge_target(&self, domain: &str) -> PurgeTarget {
         let url = self.urls.first().map_or("", String::as_str);
         // No header can name a group with a line break.
@@ -135,8 +135,10 @@ impl PublicUrl {
 impl Origin {
     /// Creates an origin whose servers are all assumed to be up.
     pub(crate) fn new(config: OriginConfig) -> Self {
-        // These settings can change a response, so their hash is in every cache key.
+        // These settings can change a response, so their hash is in every cache key. So is the site,
+        // because another one may take over a host name, and need not have the same guards.
         let settings = serde_json::json!([
+            config.site,
             config.urls.first(),
             config.host,
             config.sni,

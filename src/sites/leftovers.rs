@@ -1,8 +1,9 @@
 //! Keeps a site from serving the responses that were cached for an earlier one.
 //!
-//! The key of a cached response has a host name and an origin, but no site. So the responses of
-//! each such pair are purged when a site gains that pair. A purge at its removal would miss the
-//! responses that are stored until all nodes have heard of the removal.
+//! The key of a cached response has a host name, an origin and the name of its site, which a later
+//! site may have too. So the responses of each pair of a host name and an origin are purged when a
+//! site gains that pair. A purge at its removal would miss the responses that are stored until all
+//! nodes have heard of the removal.
 
 use std::collections::BTreeSet;
 

@@ -204,7 +204,10 @@ fn a_site_serves_nothing_that_was_cached_for_a_removed_one_even_at_a_node_that_w
     });
     run(at(&nodes[0]), &["site", "rm", "www"]).expect(0);
     version.raise();
-    nodes[1].apply_site("shop", &origin.site());
+    let more_names = origin
+        .site()
+        .replace(NAME, &format!("{NAME}', 'shop.example.net"));
+    nodes[1].apply_site("www", &more_names);
     nodes[2].restart();
     eventually("the node has the new site", || {
         nodes[2].as_admin("GET", "/-/sites").text().contains("shop")
@@ -244,4 +247,19 @@ fn a_name_or_an_origin_that_returns_to_a_site_has_an_empty_cache_and_the_others_
     apply(&all, "http://127.0.0.1:9");
     apply(&all, &origin.url);
     assert_eq!(pages(), "222");
+}
+
+#[test]
+fn a_site_that_gets_a_name_by_its_wildcard_serves_nothing_that_was_cached_for_the_other() {
+    let _world = virtual_time();
+    let (origin, version) = Origin::with_versions();
+    let node = origin.behind(Node::locked());
+    let (_, parent) = NAME.split_once('.').unwrap();
+    node.apply_site("all", &origin.site().replace(NAME, &format!("*.{parent}")));
+    assert_eq!(get(&node, "/a").text(), "0");
+
+    version.raise();
+    assert_eq!(get(&node, "/a").text(), "0");
+    run(at(&node), &["site", "rm", "www"]).expect(0);
+    assert_eq!(get(&node, "/a").text(), "1");
 }
