@@ -132,13 +132,18 @@ pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(
         connection,
     } = arguments;
     let client = connection.client().await?;
-    if !dry_run && !yes && process::is_input_terminal() {
-        ask_about_deletes(screen, &client, &folder, at).await?;
+    // The dry run checks every file, so that a refusal comes before the first change.
+    let is_dry_run = true;
+    let mut total = restore_all_pages(&client, &folder, at, is_dry_run).await?;
+    if !dry_run {
+        if total.deleted > 0 && !yes && process::is_input_terminal() {
+            ask_about_deletes(screen, &folder, at, &total)?;
+        }
+        total = restore_all_pages(&confirming(client, yes), &folder, at, dry_run).await?;
     }
-    let client = confirming(client, yes);
     let RestoreResponse {
         restored, deleted, ..
-    } = restore_all_pages(&client, &folder, at, dry_run).await?;
+    } = total;
 
     let files = counted(restored, "file");
     let changes = if dry_run {
@@ -152,18 +157,14 @@ pub(super) async fn restore(screen: &Screen, arguments: RestoreArgs) -> Result<(
     )
 }
 
-/// Asks the user for confirmation if a restore would delete files. Fails if the user declines.
-async fn ask_about_deletes(
+/// Asks the user to confirm the deletes in `plan`, which a dry run has returned. Fails if the user
+/// declines.
+fn ask_about_deletes(
     screen: &Screen,
-    client: &Client,
     folder: &KeyRef,
     at: Timestamp,
+    plan: &RestoreResponse,
 ) -> Result<(), CommandError> {
-    let is_dry_run = true;
-    let plan = restore_all_pages(client, folder, at, is_dry_run).await?;
-    if plan.deleted == 0 {
-        return Ok(());
-    }
     let question = format!(
         "Restore {} in {folder}, and delete {} without a version from {at}?",
         counted(plan.restored, "file"),

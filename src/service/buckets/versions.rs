@@ -355,7 +355,8 @@ impl Service {
     ///
     /// A revert only adds versions and delete markers, so it can be undone in the same way. No
     /// bytes are copied. A first page that would leave no file needs `consent`, and so does a page
-    /// that would restore a file under a link that is newer than `at`.
+    /// that would restore a file under a link that is newer than `at`. If the author may not change
+    /// one of its keys, the whole page is refused, also in a dry run.
     pub async fn revert(
         &self,
         consent: &Consent,
@@ -388,70 +389,97 @@ impl Service {
             .versions(&freshness, bucket, query, None)
             .await?;
         let bucket = self.versioned_bucket(&freshness, bucket).await?;
-        if !is_dry_run {
-            let mut consequences = self.exposure_by_revert(&bucket, &page, at).await?;
-            if after.is_empty() {
-                consequences.extend(self.emptying_by_revert(&bucket, prefix, &page, at)?);
-            }
-            self.accept(consent, consequences)?;
-        }
-
-        // Each key has exactly one latest version.
-        let keys = page
-            .versions
+        let edits = self.plan_page(author, &bucket, &page, at)?;
+        let deleted = edits
             .iter()
-            .filter(|(_, is_latest)| *is_latest)
-            .map(|(version, _)| version.key.as_str());
-        let actions: Vec<Option<EditKind>> = stream::iter(keys)
-            .map(|key| self.revert_key(author, &bucket, key, at, is_dry_run))
-            .buffer_unordered(REVERTS_AT_ONCE)
-            .try_collect()
-            .await?;
-
-        let mut reverted = Reverted {
-            next: page.next.map(|(key, _)| key),
-            ..Reverted::default()
+            .filter(|(_, edit)| *edit == EditKind::Mark)
+            .count();
+        let reverted = Reverted {
+            restored: (edits.len() - deleted) as u64,
+            deleted: deleted as u64,
+            next: page.next.as_ref().map(|(key, _)| key.clone()),
         };
-        for action in actions {
-            match action {
-                Some(EditKind::Mark) => reverted.deleted += 1,
-                Some(_) => reverted.restored += 1,
-                None => {}
-            }
+        if is_dry_run {
+            return Ok(reverted);
         }
+
+        let is_first = after.is_empty();
+        // The first page also asks for the later ones, so that no question comes halfway.
+        let later_pages = (is_first && page.next.is_some()).then_some(prefix);
+        let mut consequences = self
+            .exposure_by_revert(&bucket, &edits, later_pages, at)
+            .await?;
+        if is_first {
+            consequences.extend(self.emptying_by_revert(&bucket, prefix, &page, at)?);
+        }
+        self.accept(consent, consequences)?;
+
+        stream::iter(edits)
+            .map(|(key, edit)| self.edit_with_defaults(author, &bucket, key, edit))
+            .buffer_unordered(REVERTS_AT_ONCE)
+            .try_collect::<()>()
+            .await?;
         Ok(reverted)
     }
 
+    /// Returns the edit of each key in `page` that is not in its state of the time `at`. Fails if
+    /// `author` may not make one of them.
+    fn plan_page<'a>(
+        &self,
+        author: &Principal,
+        bucket: &Bucket,
+        page: &'a VersionPage,
+        at: WallTime,
+    ) -> Result<Vec<(&'a str, EditKind)>, Error> {
+        let mut edits = Vec::new();
+        // Each key has exactly one latest version.
+        for (latest, _) in page.versions.iter().filter(|(_, is_latest)| *is_latest) {
+            if let Some(edit) = self.plan_revert(bucket, &latest.key, at)? {
+                self.authorize_edit(author, bucket, &latest.key, &edit)?;
+                edits.push((latest.key.as_str(), edit));
+            }
+        }
+        Ok(edits)
+    }
+
     /// Returns a consequence to confirm for each link that was created after the time `at`, and
-    /// opens a file in `page` that would get its content from that time.
+    /// opens a file that one of `edits` restores. If `later_pages` is a prefix, any file with that
+    /// prefix counts as restored.
     async fn exposure_by_revert(
         &self,
         bucket: &Bucket,
-        page: &VersionPage,
+        edits: &[(&str, EditKind)],
+        later_pages: Option<&str>,
         at: WallTime,
     ) -> Result<Vec<Consequence>, Error> {
         let mut links = self.reading_links().await?;
         links.retain(|link| link.created > at);
+
+        let mut exposing = Vec::new();
+        if let Some(prefix) = later_pages {
+            let above = self.link_targets_of(&bucket.name, prefix)?;
+            let folder = format!("{}/{prefix}", bucket.name);
+            exposing.extend(links.extract_if(.., |link| {
+                above.contains(&link.target) || link_fact(link).path.starts_with(&folder)
+            }));
+        }
+        for (key, edit) in edits {
+            if !links.is_empty() && *edit != EditKind::Mark {
+                let targets = self.link_targets_of(&bucket.name, key)?;
+                exposing.extend(links.extract_if(.., |link| targets.contains(&link.target)));
+            }
+        }
+
         let mut consequences = Vec::new();
-        for (latest, _) in page.versions.iter().filter(|(_, is_latest)| *is_latest) {
-            if links.is_empty() {
-                break;
-            }
-            let action = self.plan_revert(bucket, &latest.key, at)?;
-            if matches!(action, None | Some(EditKind::Mark)) {
-                continue;
-            }
-            let targets = self.link_targets_of(&bucket.name, &latest.key)?;
-            for link in links.extract_if(.., |link| targets.contains(&link.target)) {
-                let id = link.id();
-                let path = link_fact(&link).path;
-                consequences.push(Consequence {
-                    effect: Effect::Exposes,
-                    topic: Topic::Link,
-                    text: format!("lets the link {id} to {path} read files from before it existed"),
-                    path,
-                });
-            }
+        for link in exposing {
+            let id = link.id();
+            let path = link_fact(&link).path;
+            consequences.push(Consequence {
+                effect: Effect::Exposes,
+                topic: Topic::Link,
+                text: format!("lets the link {id} to {path} read files from before it existed"),
+                path,
+            });
         }
         Ok(consequences)
     }
@@ -495,26 +523,6 @@ impl Service {
             path,
             text: format!("deletes {extent}, because none of them has a version from {time}"),
         }))
-    }
-
-    /// Puts one key back to its state at the time `at`, unless this is a dry run. Returns the
-    /// action that this takes; `None` if the key is unchanged.
-    async fn revert_key(
-        &self,
-        author: &Principal,
-        bucket: &Bucket,
-        key: &str,
-        at: WallTime,
-        is_dry_run: bool,
-    ) -> Result<Option<EditKind>, Error> {
-        let Some(action) = self.plan_revert(bucket, key, at)? else {
-            return Ok(None);
-        };
-        if !is_dry_run {
-            self.edit_with_defaults(author, bucket, key, action.clone())
-                .await?;
-        }
-        Ok(Some(action))
     }
 
     /// Makes an earlier version of a key the current one again, as a new version. No bytes are

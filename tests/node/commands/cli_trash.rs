@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use gossip_cdn_cluster::{Node, eventually, noise};
-use gossip_cdn_world::thread::sleep;
+use gossip_cdn_world::thread::{scope, sleep};
 
 use super::cli::{Ended, at, file, run, run_with, text, uploaded};
 use crate::virtual_time;
@@ -276,4 +276,33 @@ fn going_back_to_a_time_before_a_link_needs_a_confirmation() {
     assert_ne!(node.read("/files/a/1").status, 200);
     command(&node, &format!("{restore} --yes"), 0);
     assert_eq!(node.read("/files/a/1").text(), "a/1");
+}
+
+#[test]
+fn a_restore_asks_about_a_link_to_its_last_files_before_it_changes_the_first() {
+    let _world = virtual_time();
+    let node = filled();
+    command(&node, "bucket set files --keep-versions 30d", 0);
+    node.write("/files/z/last", b"old");
+    let listing = command(&node, "ls --versions files/z/last --json", 0).json();
+    let then = listing["versions"][0]["created"].as_str().unwrap();
+    sleep(Duration::from_secs(2));
+    node.write("/files/a/1", b"new");
+    node.write("/files/z/last", b"new");
+    // With these, the restore needs a second request, which has at most 4,000 versions.
+    scope(|scope| {
+        for writer in 0..40 {
+            let node = &node;
+            scope.spawn(move || {
+                for number in 0..100 {
+                    node.write(&format!("/files/m/{writer}-{number}"), b"");
+                }
+            });
+        }
+    });
+    let link = share(&node, "files/z/");
+
+    let said = command(&node, &format!("bucket restore files --at {then}"), 4).said;
+    assert!(said.contains(&link), "{said}");
+    assert_eq!(node.read("/files/a/1").text(), "new");
 }

@@ -1,7 +1,10 @@
 //! Tests the guards of a site that serves its bucket as it is.
 
+use std::time::Duration;
+
 use gossip_cdn_cluster::signer::{FAR_FUTURE, PUBLIC_KEY, as_cookies, canned, custom};
 use gossip_cdn_cluster::{Answer, Node, ROOT};
+use gossip_cdn_world::thread::sleep;
 use serde_json::json;
 
 use super::folder::{NAME, admin, visit, visit_with};
@@ -333,4 +336,28 @@ fn no_public_version_or_upload_from_before_a_guard_gets_under_it() {
     for route in [public, marker] {
         assert_eq!(s3("DELETE", &route, "", "").status, 204);
     }
+}
+
+#[test]
+fn a_restore_that_would_put_a_public_version_under_a_guard_changes_nothing() {
+    let _world = virtual_time();
+    let node = node_with(FILMS, &[]);
+    admin(&node, &["bucket", "set", "www", "--keep-versions", "30d"]).expect(0);
+    node.write("/www/about", b"old");
+    let headers = [("x-amz-user-agent", "test"), ("x-amz-acl", "public-read")];
+    node.ask_with(ROOT, "PUT", "/www/acl/a", &headers, Some(b"public"));
+    let listing = admin(&node, &["ls", "--versions", "www/acl/a", "--json"]).json();
+    let then = listing["versions"][0]["created"].as_str().unwrap();
+    sleep(Duration::from_secs(2));
+    node.write("/www/about", b"new");
+    node.write("/www/acl/a", b"private");
+    node.apply_site("www", &site_with(&FILMS.replace("/films/", "/acl/")));
+
+    for flag in ["--dry-run", "--yes"] {
+        let said = admin(&node, &["bucket", "restore", "www", "--at", then, flag]).said;
+        assert!(said.contains("both guarded and public"), "{said}");
+    }
+    node.as_admin("POST", &format!("/-/buckets/www/restore?at={then}"))
+        .problem(409);
+    assert_eq!(node.read("/www/about").text(), "new");
 }

@@ -152,7 +152,7 @@ impl Blobs {
             return list;
         }
         for (topic, effect, verb, noun) in [
-            (Topic::Link, Effect::Exposes, "reopens", "link"),
+            (Topic::Link, Effect::Exposes, "gives more access to", "link"),
             (Topic::Link, Effect::Changes, "changes", "link"),
             (Topic::Link, Effect::Ends, "ends", "link"),
             (Topic::AccessLog, Effect::Ends, "ends", "access log"),
