@@ -1,6 +1,7 @@
 //! Dispatches a request to a site, the S3 API, or the native API.
 
 mod audit;
+mod outcome;
 
 use std::pin::pin;
 
@@ -125,12 +126,14 @@ async fn serve_api(
     }
 
     audit::record_if_abandoned(request.request());
+    let failures_before = outcome::store_failures(request.request());
     let Some(cors) = s3::Cors::of(request.request()).map(Box::new) else {
         let response = dispatch(guards, request, next).await?;
+        let response = outcome::correct(response, failures_before);
         audit::record(&response).await;
         return Ok(response);
     };
-    let mut response = if request.method() == Method::OPTIONS {
+    let response = if request.method() == Method::OPTIONS {
         ServiceResponse::new(request.into_parts().0, cors.preflight())
     } else if cors.is_allowed()
         && !request.method().is_safe()
@@ -142,6 +145,7 @@ async fn serve_api(
     } else {
         Box::pin(dispatch(guards, request, next)).await?
     };
+    let mut response = outcome::correct(response, failures_before);
     cors.apply(response.response_mut());
     audit::record(&response).await;
     Ok(response)

@@ -2,7 +2,7 @@
 
 pub(crate) mod details;
 
-use actix_web::HttpResponse;
+use actix_web::{HttpResponse, HttpResponseBuilder};
 use gossip_cdn_protocol::model::object::ObjectError;
 use gossip_cdn_server::page::Text;
 use gossip_cdn_server::request::{id_of, log_cause};
@@ -205,11 +205,29 @@ impl<E: Into<Error>> From<E> for ApiError {
 /// Returns the response that refuses a request because of its host name. It is an S3 error
 /// document, so that S3 clients show the message.
 pub fn misdirected(message: &str) -> HttpResponse {
+    with_document(
+        HttpResponse::MisdirectedRequest(),
+        "MisdirectedRequest",
+        message,
+    )
+}
+
+/// Returns the response to a write that may or may not have taken effect.
+pub fn undecided(message: &str) -> HttpResponse {
+    with_document(
+        HttpResponse::GatewayTimeout(),
+        "ServiceUnavailable",
+        message,
+    )
+}
+
+/// Completes `response` with an error document, for an error that arises outside the S3 API.
+fn with_document(mut response: HttpResponseBuilder, code: &str, message: &str) -> HttpResponse {
     let xml = format!(
-        "<Error><Code>MisdirectedRequest</Code><Message>{}</Message></Error>",
+        "<Error><Code>{code}</Code><Message>{}</Message></Error>",
         Text(message)
     );
-    HttpResponse::MisdirectedRequest()
+    response
         .content_type("application/xml")
         .insert_header(("cache-control", "no-store"))
         .body(xml)

@@ -70,6 +70,12 @@ pub(crate) struct Indicators {
 }
 
 impl Service {
+    /// Returns how often the store has failed since the node started.
+    pub fn store_failures(&self) -> u64 {
+        let (failures, _) = self.store.error_counts();
+        failures
+    }
+
     /// Returns why this node should get no requests, as a state and a message, or `None` if it is
     /// ready. `store_ready` reports whether its store works.
     pub async fn obstacle(

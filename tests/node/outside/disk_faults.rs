@@ -219,6 +219,9 @@ fn heals(is_journal_there: bool) {
         said.push(answer.json()["id"].as_str().unwrap().to_owned());
         assert!(said.len() < 1000, "a message needs room at last");
     };
+    // A checkpoint fails in the background, either during that request or just before it.
+    assert!([503, 504].contains(&refused.status), "{}", refused.text());
+    let refused = say(&node);
     refused.problem(503);
     assert!(!refused.header("retry-after").is_empty());
     // The node still runs, reports the fault, and serves what it has.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ureq::http;
 
-use gossip_cdn_cluster::{Network, Node, PATIENCE, eventually, noise};
+use gossip_cdn_cluster::{Network, Node, PATIENCE, ROOT, eventually, noise};
 use gossip_cdn_world::thread;
 use gossip_cdn_world::time::Instant;
 
@@ -261,4 +261,28 @@ fn a_node_stops_though_a_write_waits_for_copies_that_nobody_will_make() {
         node.get("/blobs").json()["blobs"].as_array().unwrap().len(),
         1
     );
+}
+
+#[test]
+fn a_write_during_which_the_store_fails_is_undecided_and_only_the_next_is_refused() {
+    let _world = virtual_time();
+    let s3 = [("x-amz-user-agent", "test")];
+    for (headers, method) in [
+        (&s3[..], "PUT"),
+        (&s3, "DELETE"),
+        (&[], "PUT"),
+        (&[], "DELETE"),
+    ] {
+        let node = Node::locked();
+        node.write("/files/a", b"old");
+        node.machine().fail_writes(&node.data);
+        let body = (method == "PUT").then_some(&b"new"[..]);
+        let write = || node.ask_with(ROOT, method, "/files/a", headers, body);
+
+        let first = write();
+        assert_eq!(first.status, 504, "{method}: {}", first.text());
+        assert!(first.text().contains("may or may not have taken effect"));
+        assert_eq!(first.text().starts_with("<Error>"), !headers.is_empty());
+        assert_eq!(write().status, 503);
+    }
 }

@@ -162,8 +162,6 @@ impl Actor {
         let began = self.swarm.now();
         let answer = request.exchange(&node.url(), self.swarm.shape.is_closed);
         let ended = self.swarm.now();
-        let timeline = self.swarm.timeline.lock();
-        let had_disk_trouble = timeline.had_disk_trouble(node.id, began, ended);
         let outcome = match &answer {
             // S3 reports the late failure of a copy or a completion in the body of a success.
             Ok(answer) if answer.status < 300 && answer.body.ends_with(b"</Error>") => {
@@ -171,9 +169,7 @@ impl Actor {
             }
             Ok(answer) => match answer.status {
                 200..300 => Outcome::Done,
-                300..500 => Outcome::Refused,
-                // If a disk fails during a write, the write may be there when the disk works again.
-                503 | 507 if !(had_disk_trouble && may_blame_storage(answer)) => Outcome::Refused,
+                300..500 | 503 | 507 => Outcome::Refused,
                 _ => Outcome::Unknown,
             },
             Err(_) => Outcome::Unknown,
@@ -293,13 +289,6 @@ impl Actor {
             coverage.count(self.feature, outcome, is_failure, &faults);
         }
     }
-}
-
-/// Returns whether an error may be of the type `storage`. Only the HTTP API names the type.
-fn may_blame_storage(answer: &Answer) -> bool {
-    let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-    let kind = problem["type"].as_str();
-    kind.is_none_or(|kind| kind.ends_with(":storage"))
 }
 
 /// A command that fails may have done a part of its work.
