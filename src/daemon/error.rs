@@ -79,7 +79,7 @@ impl StartError {
 
 /// Returns whether only the operator can correct a file error, as opposed to a failure of the disk
 /// that may be temporary.
-fn needs_operator(error: &std::io::Error) -> bool {
+pub(crate) fn needs_operator(error: &std::io::Error) -> bool {
     let kind = error.kind();
     let is_wrong_path = matches!(
         kind,

@@ -19,6 +19,7 @@ use gossip_cdn_store::{OpenError, Store, checked_json, make_dir};
 use parking_lot::Mutex;
 
 use crate::StartError;
+use crate::error::needs_operator;
 use crate::jobs::Jobs;
 
 const FILE_NAME: &str = "join-state.json";
@@ -39,7 +40,8 @@ pub(crate) fn is_backup(dir: &Path) -> bool {
 
 /// Returns whether the folder `dir` has a store, but no state file. It may have been in any state.
 pub(crate) fn is_state_lost(dir: &Path) -> bool {
-    !Store::is_new(dir) && !dir.join(FILE_NAME).exists()
+    // A disk that fails to answer has lost nothing.
+    !Store::is_new(dir) && matches!(dir.join(FILE_NAME).try_exists(), Ok(false))
 }
 
 /// The state file of one data folder. Clones share its content. Changing it blocks.
@@ -82,6 +84,13 @@ impl StateFile {
         }
 
         let file = Self::read(dir).map_err(|error| {
+            // The disk may work again soon, and the file is then as good as before.
+            if !needs_operator(&error) {
+                return StartError::Store(OpenError::Io {
+                    path: dir.join(FILE_NAME),
+                    source: error,
+                });
+            }
             let remedy = if error.kind() == io::ErrorKind::PermissionDenied {
                 "check its owner and its permissions"
             } else {
@@ -249,6 +258,20 @@ mod tests {
             fs::write(dir.path().join(name), r#""member"00000000"#).unwrap();
             let error = StateFile::at_start(dir.path()).unwrap_err();
             assert!(error.to_string().contains(name), "{error}");
+            assert!(!error.may_pass(), "{error}");
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_read_error_may_pass_and_is_no_reason_to_delete_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        // No process has memory at the address 0, so a read of this file fails with `EIO`.
+        std::os::unix::fs::symlink("/proc/self/mem", dir.path().join(FILE_NAME)).unwrap();
+        let error = StateFile::at_start(dir.path()).unwrap_err();
+        assert!(
+            error.may_pass() && !error.to_string().contains("delete"),
+            "{error}"
+        );
     }
 }
