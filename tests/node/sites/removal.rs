@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::buckets::apply;
 use super::folder::{Folder, NAME, admin, visit};
+use crate::commands::cli::file;
 use crate::virtual_time;
 
 const PHOTO: &str = "/family/kid.jpg";
@@ -148,4 +149,39 @@ fn a_first_publish_that_has_left_a_release_without_a_site_can_be_repeated() {
         shop().publish(&node, &[remedy]).expect(0);
         assert_eq!(visit(&node, "/").text(), "shop");
     }
+}
+
+#[test]
+fn lifting_a_password_says_that_it_opens_the_files_of_earlier_releases() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let open_site = format!("domains = ['{NAME}', '{PREVIEWS}']");
+    let warns = |site: &str| {
+        let refused = node.put_site("site", site);
+        refused.problem(409);
+        refused.text().contains("files of earlier releases")
+    };
+    node.apply_site("site", &guarded_site());
+    family().publish(&node, &[]).expect(0);
+    assert!(!warns(&open_site));
+
+    shop().publish(&node, &["--yes"]).expect(0);
+    assert!(warns(&open_site));
+    assert_eq!(visit(&node, PHOTO).status, 401);
+
+    shop().publish(&node, &["--withdraw"]).expect(0);
+    assert!(!warns(&open_site));
+}
+
+#[test]
+fn the_first_origin_of_a_site_says_that_the_cache_ignores_its_limits_by_address() {
+    let _world = virtual_time();
+    let node = Node::locked();
+    let warns = |url: &str| {
+        let (_folder, path) = file("site.toml", site_in_front_of(NAME, url).as_bytes());
+        let applied = admin(&node, &["site", "apply", "site", &path]).expect(0);
+        applied.said.contains("repeat that limit with `allow`")
+    };
+    assert!(warns("http://127.0.0.1:9"));
+    assert!(!warns("http://127.0.0.1:10"));
 }

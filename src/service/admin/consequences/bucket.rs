@@ -4,7 +4,7 @@ use gossip_cdn_protocol::model::bucket::BucketConfig;
 use gossip_cdn_protocol::model::bucket::access::PublicAccessBlock;
 use gossip_cdn_protocol::model::bucket::cors::CorsRule;
 use gossip_cdn_protocol::model::bucket::lifecycle::Rule;
-use gossip_cdn_protocol::model::bucket::site::SiteSettings;
+use gossip_cdn_protocol::model::bucket::site::{SiteSettings, StoredSite};
 use gossip_cdn_protocol::model::grant::policy::Policy;
 use gossip_cdn_protocol::model::object::archive::Versioning;
 use gossip_cdn_protocol::model::object::lock::LockMode;
@@ -59,15 +59,20 @@ impl Encryption {
     ) -> Vec<Fact> {
         let mut facts = facts_without_site(owner, name, config);
         if let Some(stored) = &config.site {
-            let site = self
-                .open_site(name, stored)
-                .unwrap_or_else(|_| SiteSettings {
-                    domains: stored.names.clone(),
-                    ..SiteSettings::default()
-                });
+            let site = self.site_as_far_as_known(name, stored);
             facts.extend(site_facts(name, &site));
         }
         facts
+    }
+
+    /// Returns the settings of the site `name`, or only its host names if this node cannot decrypt
+    /// them.
+    pub(super) fn site_as_far_as_known(&self, name: &str, stored: &StoredSite) -> SiteSettings {
+        self.open_site(name, stored)
+            .unwrap_or_else(|_| SiteSettings {
+                domains: stored.names.clone(),
+                ..SiteSettings::default()
+            })
     }
 }
 

@@ -3,6 +3,8 @@
 //! Guards add up. In all else, a later rule overrides an earlier one. So the fact of a rule names
 //! the later rules that may override it, and changes with their order.
 
+use std::collections::BTreeSet;
+
 use gossip_cdn_protocol::model::bucket::site::{
     FileSource, OriginSettings, SiteRule, SiteSettings,
 };
@@ -272,9 +274,11 @@ impl Service {
     /// Returns the side effects of giving the bucket `name` the site settings `site`. Fails if a
     /// new guard would cover a public object.
     ///
-    /// There are three. The passwords of the live release may begin or cease to apply. Releases and
-    /// previews in the bucket that are not `named` may become public. And undeclared host names
-    /// stop working when the first site gets a host name.
+    /// - The passwords of the live release may begin or cease to apply.
+    /// - Releases and previews in the bucket that are not `named` may become public.
+    /// - A guard that ends no longer covers the files of earlier releases.
+    /// - The cache gets around the limits that a new origin sets by address.
+    /// - Undeclared host names stop working when the first site gets a host name.
     pub async fn side_effects_of_site(
         &self,
         name: &str,
@@ -284,6 +288,16 @@ impl Service {
         self.check_guarded_files(name, site).await?;
         let mut consequences = self.changes_of_release_passwords(name, site).await?;
         consequences.extend(self.exposure_of_releases(name, site, named).await?);
+        let old_site = match self
+            .buckets
+            .bucket(name)?
+            .and_then(|bucket| bucket.config.site)
+        {
+            Some(stored) => self.encryption.site_as_far_as_known(name, &stored),
+            None => SiteSettings::default(),
+        };
+        consequences.extend(self.exposure_of_old_files(name, &old_site, site).await?);
+        consequences.extend(exposure_by_caching(name, &old_site, site));
         if !self.sites.has_hosted() && site.names().next().is_some() {
             consequences.push(Consequence {
                 effect: Effect::Ends,
@@ -338,6 +352,33 @@ impl Service {
         Ok(consequences)
     }
 
+    /// Returns a consequence if `site` lacks a guard that `old_site` has, and there are earlier
+    /// releases. Their files may still be served, although the live release has nothing at the
+    /// guarded path.
+    async fn exposure_of_old_files(
+        &self,
+        name: &str,
+        old_site: &SiteSettings,
+        site: &SiteSettings,
+    ) -> Result<Option<Consequence>, Error> {
+        let lifts_guard = !access_guards(name, old_site).is_subset(&access_guards(name, site));
+        if !lifts_guard || !site.uses_releases() {
+            return Ok(None);
+        }
+        let head = self.site_head(name, Series::Releases).await?;
+        let has_earlier_release = head.is_some_and(|head| head.releases.len() > 1);
+        Ok(has_earlier_release.then(|| Consequence {
+            effect: Effect::Exposes,
+            topic: Topic::Guard,
+            path: format!("{name}/"),
+            text: format!(
+                "also lifts those guards from the scripts, media and JSON files of earlier \
+                 releases, which are served for a week after they were removed (`gossip-cdn \
+                 publish FOLDER {name} --withdraw` deletes them)"
+            ),
+        }))
+    }
+
     /// Returns how the new settings `site` affect the passwords of the live release. If the site
     /// starts to use its releases, these passwords begin to apply. If it stops using them, each
     /// password ends, unless a rule of `site` also requires one for that path.
@@ -373,6 +414,39 @@ impl Service {
         }
         Ok(consequences)
     }
+}
+
+/// Returns the texts of those guards of a site that decide who may visit. A rate limit does not.
+fn access_guards(name: &str, site: &SiteSettings) -> BTreeSet<String> {
+    let mut facts = Vec::new();
+    for rule in &site.rules {
+        let without_rate = SiteRule {
+            rate: None,
+            ..rule.clone()
+        };
+        add_guards(&mut facts, name, &without_rate, site);
+    }
+    let guards = facts.into_iter().filter(|fact| fact.topic == Topic::Guard);
+    guards.map(|guard| guard.text).collect()
+}
+
+/// Returns a consequence if `site` sends visitors to an origin, and `old_site` did not. A node
+/// cannot tell that the origin has answered only because of the visitor's address.
+fn exposure_by_caching(
+    name: &str,
+    old_site: &SiteSettings,
+    site: &SiteSettings,
+) -> Option<Consequence> {
+    let has_origin = |site: &SiteSettings| site.rules.iter().any(|rule| rule.origin.is_some());
+    (has_origin(site) && !has_origin(old_site)).then(|| Consequence {
+        effect: Effect::Exposes,
+        topic: Topic::Site,
+        path: format!("{name}/"),
+        text: format!(
+            "shares cached responses among all visitors of {name}: if the origin limits a path to \
+             some addresses, repeat that limit with `allow` in a rule of the site"
+        ),
+    })
 }
 
 /// Returns whether a rule of `site` requires a password for `path` under all host names.
