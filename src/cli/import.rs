@@ -573,7 +573,8 @@ impl Import<'_> {
             None => Ok(()),
             Some(why) => Err(CommandError::Usage(printable(&format!(
                 "the bucket {name} exists here: {why}. Add --merge {name} to import into it \
-                 anyway, or choose other buckets with --bucket"
+                 anyway, or choose other buckets with --bucket. To keep both, first move the files \
+                 that are here to a new bucket, with `gossip-cdn mv -r -T {name} NEW`"
             )))),
         }
     }
