@@ -120,7 +120,7 @@ class Run:
                 wait_until(f"{node} serves {path}", lambda: self.read_page(node, path))
 
     def settle(self):
-        """Waits until the victim has repaired its files, and all nodes have the same records. Returns their digest."""
+        """Waits until the victim has repaired its files, and all nodes have the same records."""
         self.victim.output("data", "scrub")
         wait_until("the nodes agree", lambda: len({node.status()["root"] for node in self.cluster.nodes}) == 1)
         # If the victim finds a flipped bit while it sends a block, it must break off. The receiver counts that.
@@ -129,7 +129,15 @@ class Run:
             status = node.status()
             complaints = {(entry["sender"], entry["kind"]) for entry in status["misbehaviour"]} - {broken_off}
             expect(not any(status["damage"].values()) and not complaints, f"the damage has reached {node}: {status}")
-        return self.victim.status()["root"]
+
+    def records(self):
+        """The settings of the site and the bucket, and the versions of all objects.
+
+        Each scrub adds a record to the audit trail, so the digest of all records always changes.
+        """
+        listing = self.victim.ask("GET", f"/-/buckets/{BUCKET}")
+        versions = [self.victim.ask("GET", f"/blobs/{entry['id']}/versions") for entry in listing["objects"]]
+        return self.victim.output("site", "show", "cached"), self.victim.output("bucket", "show", BUCKET), listing, versions
 
     def flip(self, file, bit):
         byte = flip(file, bit)
@@ -192,13 +200,16 @@ class Run:
         """Flips bits while the victim runs, or after it was ended with that signal."""
         self.write(random.choice(SIZES), random.choice(list(self.objects)))
         self.check()
-        before = self.settle()
+        self.settle()
+        before = self.records()
         if how:
             self.restart_victim(self.flip_at_random, how)
         else:
             self.flip_at_random()
         self.check()
-        expect(self.settle() == before, "the records have changed")
+        self.settle()
+        after = self.records()
+        expect(after == before, f"the records have changed from {before} to {after}")
 
     def catch_up(self, spoil):
         """One node misses a write, and learns it while the victim and a bare majority are all that runs."""
