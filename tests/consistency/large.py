@@ -235,6 +235,7 @@ def larger_than_a_node(cluster, _):
             upload(size)
             expect_bytes(last.client().s3("GET", "file", streams=True), noise(size), f"the file of {way}")
             checked(last.client().s3("DELETE", "file"))
+            last.output("trash", "empty", "--all", "--yes")
             wait_until("the blocks are freed", lambda: not any(node.status()["block_bytes"] for node in cluster.nodes), pause=0.1)
         peaks.append(max(peak_mib(node.process) for node in cluster.nodes))
     expect(peaks[1] < peaks[0] + 48, f"the most memory of a node has grown with the file: {peaks} MiB")

@@ -43,20 +43,25 @@ class Removals:
     """Follows the block files on some disks with inotify. The files with those `names` must stay."""
 
     def __init__(self, disks, names):
-        libc = ctypes.CDLL(None)
-        self._events = libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
+        self._libc = ctypes.CDLL(None)
+        self._events = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         # For the name of each file, the watches of the folders that have it.
         self._holders = defaultdict(set)
         self._shelves = {}
-        for shelf in (shelf for disk in disks for shelf in disk.folder.glob("*/blocks/*")):
-            watch = libc.inotify_add_watch(self._events, bytes(shelf), IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE)
+        for disk in disks:
+            self.watch(disk)
+        self._needed = {name: len(holders) for name, holders in self._holders.items() if name in names}
+        self._history = defaultdict(list)
+        expect(self._needed, "there are no files to watch")
+
+    def watch(self, disk):
+        """Follows the folders that a disk has now, and counts the files in them as copies."""
+        for shelf in disk.folder.glob("*/blocks/*"):
+            watch = self._libc.inotify_add_watch(self._events, bytes(shelf), IN_MOVED_FROM | IN_MOVED_TO | IN_DELETE)
             expect(watch >= 0, f"cannot watch {shelf}")
             self._shelves[watch] = shelf
             for file in shelf.glob("?" * 64):
                 self._holders[file.name].add(watch)
-        self._needed = {name: len(holders) for name, holders in self._holders.items() if name in names}
-        self._history = defaultdict(list)
-        expect(self._needed, "there are no files to watch")
 
     def check(self):
         """Fails if a file was at any moment on fewer disks than at the beginning."""
@@ -201,6 +206,8 @@ class Run:
         removals = Removals(self.disks.values(), self.pieces)
         self.fail_reads([victim], True)
         replaced.start()
+        # The new node has another id, so the others may hand some of their shards over to it.
+        removals.watch(self.disks[replaced])
         wait_until("the failing disk is read", lambda: self.disks[victim].failed_reads)
         time.sleep(3)
         self.fail_reads([victim], False)

@@ -119,9 +119,17 @@ class Run:
             for path in PAGES:
                 wait_until(f"{node} serves {path}", lambda: self.read_page(node, path))
 
+    def scrub(self):
+        """Returns whether a scrub has ended. It may be the first to read a page with two flipped bits."""
+        ended = self.victim.command("data", "scrub")
+        if ended.returncode:
+            expect("storage failed" in ended.stderr, f"the scrub has failed: {ended.stdout}{ended.stderr}")
+            self.revive_victim()
+        return not ended.returncode
+
     def settle(self):
         """Waits until the victim has repaired its files, and all nodes have the same records."""
-        self.victim.output("data", "scrub")
+        wait_until("the victim is scrubbed", self.scrub, seconds=900)
         wait_until("the nodes agree", lambda: len({node.status()["root"] for node in self.cluster.nodes}) == 1)
         # If the victim finds a flipped bit while it sends a block, it must break off. The receiver counts that.
         broken_off = self.victim.status()["id"], "short_body"
