@@ -68,7 +68,13 @@ class VolatileDisk:
         self._mount()
 
     def drop_page_cache(self):
-        """Makes the next reads of all files reach the disk."""
+        """Makes the next reads of all files reach the disk, and brings the inodes of the folders into memory.
+
+        If ext4 cannot read the inode of a folder during a rename, it leaves an entry there that can be neither opened
+        nor replaced. No program can repair that.
+        """
+        for folder in filter(os.path.isdir, self.folder.rglob("*")):
+            os.utime(folder)
         subprocess.run(["sync", "--file-system", self.folder], check=True)
         for path in filter(os.path.isfile, self.folder.rglob("*")):
             with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
