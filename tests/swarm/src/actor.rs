@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gossip_cdn_cluster::{Answer, node_command, simulate};
+use gossip_cdn_cluster::{node_command, simulate};
 use gossip_cdn_world::Machine;
 use gossip_cdn_world::thread::sleep;
 use rand::RngExt as _;

@@ -32,6 +32,9 @@ pub(crate) struct Swarm {
     pub(crate) faults: Exclusive<BTreeSet<&'static str>>,
     /// How many days all clocks have been set ahead.
     pub(crate) today: Exclusive<u32>,
+    /// The earliest day that a node may go by. Until it notices that the clocks have jumped, it
+    /// derives the network's time from its readings of the old ones.
+    pub(crate) settled_day: Exclusive<u32>,
     /// How often the message history has begun again.
     pub(crate) message_era: Exclusive<u32>,
     /// Whether any file may be encrypted, and so unreadable at a guest's node.
@@ -59,6 +62,7 @@ impl Swarm {
             schedule: Exclusive::default(),
             faults: Exclusive::default(),
             today: Exclusive::default(),
+            settled_day: Exclusive::default(),
             message_era: Exclusive::default(),
             has_encryption: Exclusive::default(),
             is_replacing_secret: Exclusive::default(),

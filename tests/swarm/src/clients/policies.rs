@@ -51,7 +51,7 @@ struct Holder {
 }
 
 struct Temporary {
-    /// The day on which it was requested, and that on which it has arrived.
+    /// The first and the last day that its issuer may have gone by.
     days: [u32; 2],
     /// A node knows the key that has signed it once it has heard from its issuer.
     is_known: Register<bool>,
@@ -168,7 +168,7 @@ impl Policies {
         } else {
             credentials::assume_own_rights(node, &source.name, SECRET)
         };
-        let first_day = actor.swarm.today.get();
+        let first_day = actor.swarm.settled_day.get();
         let is_known = Register::ordered(source.name.as_str(), false);
         let reply = actor.write(node, &is_known, true, request);
         if !reply.is_success() {

@@ -24,9 +24,11 @@ impl Actor {
     pub(crate) fn pass_days(&mut self, days: u32) {
         *self.swarm.today.lock() += days;
         self.set_clocks();
-        self.note(format!("it is day {}", self.swarm.today.get()));
+        let day = self.swarm.today.get();
+        self.note(format!("it is day {day}"));
         sleep(Duration::from_secs(3));
         self.confirm_time();
+        self.swarm.settled_day.set(day);
     }
 
     /// Confirms the time at each node whose `doctor` would ask for that. A node whose clock is
