@@ -24,6 +24,7 @@ import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 
+from client import BUCKET
 from cluster import Cluster, argument_parser, wait_until
 from harness import NO_ANSWER, NOT_SENT, Failure, block_in, expect, now
 from network import Network
@@ -37,6 +38,13 @@ EVENT = struct.Struct("iIII")
 
 def block_files(disk):
     return disk.folder.glob("*/blocks/*/" + "?" * 64)
+
+
+def is_piece(file, blocks):
+    """Whether a file is a copy or a shard of one of `blocks`. What a failed upload has left may be removed."""
+    with contextlib.suppress(FileNotFoundError):
+        label = block_in(file)[-51:]
+        return (label[:32].hex() if label.endswith(b"gcshard1") else file.name) in blocks
 
 
 class Removals:
@@ -105,15 +113,14 @@ class Run:
             node.start()
             wait_until("the node is back", self.cluster.is_whole)
         self.cluster.await_repair()
-        self.pieces = {file.name for disk in self.disks.values() for file in block_files(disk) if self.is_piece(file)}
+        listing = self.cluster.nodes[0].ask("GET", f"/-/buckets/{BUCKET}?limit=1000")["objects"]
+        # Each object is one block, which is not compressed.
+        blocks = {entry["blake3"] for entry in listing}
+        self.pieces = {file.name for disk in self.disks.values() for file in block_files(disk) if is_piece(file, blocks)}
+        large = [entry for entry in listing if entry["size"] > 100_000]
+        expect(len(self.pieces) >= len(large), f"{len(large)} objects have only {len(self.pieces)} pieces")
         for disk in self.disks.values():
             disk.drop_page_cache()
-
-    def is_piece(self, file):
-        """Whether a file is a shard, or the copy of an object. The bytes of an upload that has failed are neither."""
-        with contextlib.suppress(FileNotFoundError):
-            content = block_in(file)
-            return content.endswith(b"gcshard1") or content in self.objects.values()
 
     def read(self, node):
         key = random.choice(list(self.objects))
