@@ -231,7 +231,8 @@ def zones(world):
     for down, wanted in (2, [[0], [1], [0]]), (0, [[1], [1], [2]]):
         with switched_off(world, world.nodes[down]):
             wait_until("the next zone takes over", lambda: [*map(world.resolved, world.clients)] == wanted, 90, 1)
-    world.await_answers(world.nodes, world.nodes)
+        # A name server learns where a node is by probing it, so the restarted one needs all nodes for a moment.
+        world.await_answers(world.nodes, world.nodes)
     world.first.output("dns", "set", DOMAIN, *(f"--remove={near}" for near in ranges))
 
 
