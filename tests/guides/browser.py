@@ -42,9 +42,9 @@ def share_album(host, address, key, photos):
 
         phone = browser.new_page(viewport={"width": 390, "height": 844}, is_mobile=True, has_touch=True)
         phone.goto(link)
-        expect(phone.locator(".gallery a")).to_have_text([photo.name for photo in photos])
+        expect(phone.locator(".gallery a:not(.save)")).to_have_text([photo.name for photo in photos])
         expect(phone.locator(".gallery img").first).not_to_have_js_property("naturalWidth", 0)
-        phone.locator(".gallery a").first.tap()
+        phone.locator(".gallery a:not(.save)").first.tap()
         phone.locator(".stage").evaluate(SWIPE)
         expect(phone.get_by_role("dialog").get_by_alt_text(photos[1].name)).to_be_visible()
         phone.get_by_role("button", name="Close").tap()
@@ -56,7 +56,7 @@ def share_album(host, address, key, photos):
         # Two cameras give their photos the same names.
         theirs = {"name": photos[0].name, "mimeType": "image/jpeg", "buffer": photos[1].read_bytes()}
         phone.get_by_label("Add files").set_input_files(theirs)
-        expect(phone.locator(".gallery a")).to_have_count(len(photos) + 1)
+        expect(phone.locator(".gallery a:not(.save)")).to_have_count(len(photos) + 1)
         phone.locator(".gallery .video").first.scroll_into_view_if_needed()
         expect(phone.locator(".gallery video").first).not_to_have_js_property("videoWidth", 0)
         phone.locator(".gallery [data-type=HEIC]").first.tap()
