@@ -59,7 +59,7 @@ def share_album(host, address, key, photos):
         expect(phone.locator(".gallery a:not(.save)")).to_have_count(len(photos) + 1)
         phone.locator(".gallery .video").first.scroll_into_view_if_needed()
         expect(phone.locator(".gallery video").first).not_to_have_js_property("videoWidth", 0)
-        phone.locator(".gallery [data-type=HEIC]").first.tap()
+        phone.locator(".gallery a:not(.save)", has_text=".HEIC").first.tap()
         expect(phone.get_by_role("link", name="Download it")).to_be_visible()
 
         owner.keyboard.press("Escape")
