@@ -392,7 +392,7 @@ impl Service {
     pub(crate) fn link_targets_of(&self, bucket: &str, key: &str) -> Result<Vec<BlobId>, Error> {
         let mut names = vec!["", key];
         for (slash, _) in key.match_indices('/') {
-            names.push(&key[..=slash]);
+            names.extend(key.get(..=slash));
         }
         let mut targets = Vec::new();
         for name in names {
