@@ -135,8 +135,8 @@ impl PublicUrl {
 impl Origin {
     /// Creates an origin whose servers are all assumed to be up.
     pub(crate) fn new(config: OriginConfig) -> Self {
-        // These settings can change a response, so their hash is in every cache key. So is the site,
-        // because another one may take over a host name, and need not have the same guards.
+        // These settings can change a response, so their hash is in every cache key. So is the
+        // site, because another one may take over a host name, and need not have the same guards.
         let settings = serde_json::json!([
             config.site,
             config.urls.first(),
