@@ -201,12 +201,7 @@ impl Platter {
                 }
             }
             Queued::Reconsider(_) => {}
-            Queued::Unlink(name) => {
-                // Its row may have come back, or an upload may guard the same bytes.
-                if !self.rows.contains_key(name) && !self.volatile.guards.contains(*name) {
-                    self.files.remove(name);
-                }
-            }
+            Queued::Unlink(name) => self.unlink(*name),
             Queued::Persist(persist) => {
                 self.defer(persist);
                 let pinned_before: Vec<ContentHash> = persist

@@ -1,11 +1,11 @@
 //! What a store keeps in memory about blocks: guards against garbage collection, the pushes under
 //! way, and small pushed blocks that wait for a commit. A crash ends all of it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use gossip_cdn_protocol::{ContentHash, Persist};
 
-use super::{Bytes, Disk, Queued};
+use super::{Bytes, Disk, Platter, Queued};
 
 /// The part of a store's state that is not on its disk.
 #[derive(Debug, Clone, Default)]
@@ -16,6 +16,8 @@ pub(super) struct Volatile {
     pub(super) expected: Counts,
     /// The small blocks that become durable with the first commit that refers to them.
     waiting: BTreeMap<ContentHash, Bytes>,
+    /// The files without a row that were not unlinked, because their blocks were guarded.
+    spared: BTreeSet<ContentHash>,
 }
 
 /// A set of blocks, in which each may be several times.
@@ -40,6 +42,21 @@ impl Counts {
     }
 }
 
+impl Platter {
+    /// Removes the file of a block, unless its row has come back. If an upload guards the same
+    /// bytes, the removal is repeated after the last guard.
+    pub(super) fn unlink(&mut self, hash: ContentHash) {
+        if self.rows.contains_key(&hash) {
+            return;
+        }
+        if self.volatile.guards.contains(hash) {
+            self.volatile.spared.insert(hash);
+        } else {
+            self.files.remove(&hash);
+        }
+    }
+}
+
 impl Disk {
     /// Protects the pieces of a block from garbage collection.
     pub(crate) fn guard(&self, hash: ContentHash) {
@@ -52,6 +69,9 @@ impl Disk {
         platter.volatile.guards.remove(hash);
         if !platter.volatile.guards.contains(hash) {
             platter.volatile.waiting.remove(&hash);
+            if platter.volatile.spared.remove(&hash) && !platter.has_row(hash) {
+                platter.unclaimed.push(hash);
+            }
             platter.settle(hash);
         }
         self.queue
