@@ -216,8 +216,13 @@ def put_in_parts(client, key, size):
 
 @case(5)
 def larger_than_a_node(cluster, _):
+    """Two copies of the larger file fill 80% of the network.
+
+    Blocks are placed by their hashes, and a full node refuses uploads (proposal 0078). So the file needs hundreds of
+    blocks: with only 64, the node that takes the upload would often get more than fit on it.
+    """
     for node in cluster.nodes:
-        node.flags += ["--space", "512MiB"]
+        node.flags += ["--space", "3GiB"]
     first, last = cluster.start().nodes[0], cluster.nodes[-1]
     first.output("settings", "copies=2")
     wait_until("all nodes know the layout", lambda: all(len(node.placement()["nodes"]) == 5 for node in cluster.nodes))
@@ -228,10 +233,10 @@ def larger_than_a_node(cluster, _):
         "S3 in parts": lambda size: put_in_parts(first.client(120), "file", size),
     }
     peaks = []
-    for size in 256 * MIB, GIB:
+    for size in 256 * MIB, 6 * GIB:
         for way, upload in ways.items():
             # A node refuses an upload for which its peers have announced too little room.
-            wait_until("the room is announced", lambda: all(node["room"] >= 256 * MIB for node in first.placement()["nodes"]))
+            wait_until("the room is announced", lambda: all(node["room"] >= GIB for node in first.placement()["nodes"]))
             upload(size)
             expect_bytes(last.client().s3("GET", "file", streams=True), noise(size), f"the file of {way}")
             checked(last.client().s3("DELETE", "file"))
@@ -239,7 +244,7 @@ def larger_than_a_node(cluster, _):
             wait_until("the blocks are freed", lambda: not any(node.status()["block_bytes"] for node in cluster.nodes), pause=0.1)
         peaks.append(max(peak_mib(node.process) for node in cluster.nodes))
     expect(peaks[1] < peaks[0] + 48, f"the most memory of a node has grown with the file: {peaks} MiB")
-    return "a node had at most {:.0f} MiB of memory with 256 MiB, and {:.0f} MiB with 1 GiB".format(*peaks)
+    return "a node had at most {:.0f} MiB of memory with 256 MiB, and {:.0f} MiB with 6 GiB".format(*peaks)
 
 
 @case(3)
