@@ -2,7 +2,8 @@
 
 Needs root and `cargo build-daily`. It fails if a node's folder or a newcomer's download reaches
 256 MiB, or if the second half of the run adds a tenth to a folder. The log's tail must fill in the first half, which
-takes about 60,000 renewals.
+takes about 60,000 renewals. So must the trash, which keeps earlier leases in up to a tenth of the space: hence the
+nodes are small.
 
 The run has rounds. In each, the holder renews the lease at one node, and rivals try `If-None-Match: *` at the next.
 Every renewal has new bytes and must succeed. The renewals of a round overlap, so the `If-Match` of each lists the
@@ -148,7 +149,7 @@ Node.binary = options.binary
 if options.tmpfs:
     subprocess.check_call(["mount", "-t", "tmpfs", "tmpfs", FOLDER])
     atexit.register(subprocess.check_call, ["umount", "--lazy", FOLDER])
-nodes = network()
+nodes = network("--space", "64MiB")
 wait_until("all nodes vote", lambda: len(nodes[0].status()["epoch"]["voters"]) == 3)
 nodes[0].s3.create_bucket(Bucket=BUCKET)
 lease = Lease(nodes, options.overlap)
