@@ -27,8 +27,8 @@ DURATIONS = 3, 12, 12, 30, 90
 REST = 20
 NEVER_KILLED = 2
 MAX_GROWTH = 1.25
-# What has a bound must reach it early in the run.
-FLAGS = "--dns", "0.0.0.0", "--cache", "1MiB", "--keep-tombstones", "5m", "--scrub-interval", "10m"
+# What has a bound must reach it early in the run. That of the trash is a tenth of the space.
+FLAGS = "--dns", "0.0.0.0", "--space", "512MiB", "--cache", "1MiB", "--keep-tombstones", "5m", "--scrub-interval", "10m"
 
 
 class SoakFaults(Faults):
