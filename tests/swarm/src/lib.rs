@@ -27,6 +27,7 @@ mod coverage;
 mod exclusive;
 mod faults;
 mod features;
+mod folder;
 mod history;
 mod maintenance;
 mod model;

@@ -104,7 +104,12 @@ fn run_one(arguments: &Arguments, seed: u64) -> bool {
     };
     let flags = arguments.flags_for(seed);
     println!("seed {seed} FAILED with {plan}\n{failure}");
-    println!("To repeat it: cargo run --bin gossip-cdn-swarm -- {flags}\n");
+    // The paths are part of what the nodes replicate.
+    let folder = std::env::temp_dir();
+    println!(
+        "To repeat it: TMPDIR={} cargo run --bin gossip-cdn-swarm -- {flags}\n",
+        folder.display()
+    );
     false
 }
 

@@ -11,6 +11,7 @@ use gossip_cdn_world::{Program, World};
 use crate::actor::Actor;
 use crate::exclusive::Exclusive;
 use crate::features::{Feature, Role};
+use crate::folder::Folder;
 use crate::history::{History, Violation};
 use crate::maintenance::Clients;
 use crate::model::SETTLED;
@@ -37,7 +38,7 @@ struct Chosen<'a> {
 /// Runs a plan in a world of its own, and returns what has happened.
 pub fn run(plan: &Plan) -> History {
     let history = Arc::new(Exclusive::<History>::default());
-    let root = tempfile::tempdir().unwrap();
+    let root = Folder::create(plan.seed);
     let result = catch_unwind(AssertUnwindSafe(|| {
         let program = Program {
             definition: gossip_cdn_program::definition,
