@@ -1,7 +1,7 @@
 """Creates and deletes a million distinct keys at three nodes, beside 100,000 live objects.
 
-When the floor has passed, no tombstone is left, and each folder is within 1.3 of its size before the cycles. The recent
-log is full both times.
+When the floor has passed, no tombstone and no block is left of them, and each folder is within 1.3 of its size before
+the cycles. The recent log is full both times. Only the audit trail still has the deletes.
 
 With `plain`, a fourth node was away meanwhile, and a fifth comes from an old copy of its folder. Both must drop what was
 deleted, keep what is live, and end equal to the others.
@@ -24,6 +24,8 @@ LIMIT = 1.3
 CHURNED = "churned"
 # So many objects that the absent nodes have are deleted.
 DOOMED = 1000
+# The audit trail keeps 192 MiB of deletes in records of 128 KiB, and each start of a node begins a few more.
+TRAIL_RECORDS = 1536 + 20
 EXPIRY = """<LifecycleConfiguration><Rule><Status>Enabled</Status><Filter></Filter>
 <Expiration><ExpiredObjectDeleteMarker>true</ExpiredObjectDeleteMarker></Expiration>
 <NoncurrentVersionExpiration><NoncurrentDays>1</NoncurrentDays></NoncurrentVersionExpiration>
@@ -57,30 +59,41 @@ def size(node):
     return int(subprocess.run(["du", "-sB1", node.data], capture_output=True).stdout.split()[0])
 
 
-def await_equal(nodes, records, seconds):
-    state = lambda: {(status["records"], status["root"]) for status in (node.status() for node in nodes)}
-    wait_until(f"all nodes have {records} equal records", lambda: [count for count, _ in state()] == [records], seconds=seconds, pause=1)
+def await_equal(nodes, blobs, seconds):
+    """Waits until the nodes have the same records: so many live blobs, and no tombstone."""
+
+    def are_equal():
+        statuses = [node.status() for node in nodes]
+        wanted = blobs, 0, statuses[0]["root"]
+        return all((status["blobs"], status["tombstones"], status["root"]) == wanted for status in statuses)
+
+    wait_until(f"all nodes have {blobs} equal blobs, and no tombstone", are_equal, seconds=seconds, pause=1)
 
 
-def send_away(cluster, hosts, records):
+def await_blocks(nodes, blocks):
+    wait_until(f"each node has {blocks} blocks", lambda: all(node.status()["blocks"] == blocks for node in nodes))
+
+
+def send_away(cluster, hosts, blobs):
     """Returns two stopped nodes that have all records: a member, and one that was restored from its folder."""
     away = cluster.add_node(hosts[0], "--no-vote")
     cluster.nodes.remove(away)
-    await_equal([away, *cluster.nodes], records, 600)
+    await_equal([away, *cluster.nodes], blobs, 600)
     away.stop(signal.SIGTERM)
     restored = Member(4, hosts[1], away.binary, cluster.folder)
-    restored.environment |= away.environment
+    # It keeps its own runtime folder, because it gets another admin key.
+    restored.environment = away.environment | restored.environment
     shutil.copytree(away.data, restored.data)
-    subprocess.run([away.binary, "restore", "--in-place", "--data", restored.data], check=True, env=away.environment)
+    subprocess.run([away.binary, "restore", "--in-place", "--data", restored.data], check=True, env=restored.environment)
     return [away, restored]
 
 
-def check_return(cluster, absent, records):
+def check_return(cluster, absent, blobs):
     first = cluster.nodes[0]
     root = first.status()["root"]
     for node in absent:
         node.start("--no-vote")
-    await_equal(cluster.nodes + absent, records, 600)
+    await_equal(cluster.nodes + absent, blobs, 600)
     expect(first.status()["root"] == root, "the records have changed")
     for node in absent:
         wait_until("the node serves", lambda: node.client().s3("GET", f"objects/{DOOMED:07}").status == 200)
@@ -97,10 +110,11 @@ def run(cluster, hosts, options):
     upload(first, range(options.live + DOOMED))
     # Only tombstones may take space here.
     first.output("data", "settings", "trash=off")
-    records = first.status()["records"] - DOOMED
-    wait_until("all copies are made", lambda: all(node.status()["blocks"] == options.live + DOOMED for node in cluster.nodes))
+    status = first.status()
+    blobs, records = status["blobs"] - DOOMED, status["records"] - DOOMED
+    await_blocks(cluster.nodes, options.live + DOOMED)
     before = [size(node) for node in cluster.nodes]
-    absent = send_away(cluster, hosts, records + DOOMED) if options.kind == "plain" else []
+    absent = send_away(cluster, hosts, blobs + DOOMED) if options.kind == "plain" else []
     bulk = Bulk(first)
     for batch in rounds(range(DOOMED)):
         bulk.exchange(bulk.native("DELETE", f"/{BUCKET}/objects/{number:07}") for number in batch)
@@ -110,7 +124,12 @@ def run(cluster, hosts, options):
     for node in cluster.nodes * has_versions:
         node.use_fake_clock(3 * 86_400)
         node.start()
-    await_equal(cluster.nodes, records, patience)
+    await_equal(cluster.nodes, blobs, patience)
+    await_blocks(cluster.nodes, options.live)
+    # Uploads and their parts are hidden records, which only this count includes.
+    added = lambda: first.status()["records"] - records
+    wait_until("only the audit trail has more records than before", lambda: added() <= TRAIL_RECORDS, patience, pause=1)
+    print(f"{now():.0f} s: the nodes have {added()} records more than before")
     print(f"reconciliations that read all records: {[node.status()['counters']['fallbacks'] for node in cluster.nodes]}")
     ratios = lambda: [round(size(node) / earlier, 2) for node, earlier in zip(cluster.nodes, before)]
     try:
@@ -118,7 +137,7 @@ def run(cluster, hosts, options):
     finally:
         print(f"{now():.0f} s: the folders had {[bytes >> 20 for bytes in before]} MiB, and have {ratios()} of that")
     if absent:
-        check_return(cluster, absent, records)
+        check_return(cluster, absent, blobs)
     cluster.nodes += absent
 
 
