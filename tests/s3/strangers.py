@@ -63,24 +63,34 @@ def set_up(node):
     return urlsplit(link["url"]).query
 
 
-def log_in(node, address, password):
-    """Returns the status of a request from a loopback address of its own."""
+def visit(node, address, method, path, body=None, **headers):
+    """Returns the status of a request to the site from a loopback address of its own."""
     connection = http.client.HTTPConnection(node.authority, timeout=120, source_address=(f"127.0.1.{address}", 0))
-    login = base64.b64encode(f"ada:{password}".encode()).decode()
-    connection.request("GET", "/team/", headers={"Host": "shop.example.org", "Authorization": f"Basic {login}"})
+    connection.request(method, path, body, {"Host": "shop.example.org", **headers})
     with contextlib.closing(connection):
         return connection.getresponse().status
 
 
-def stall(node, link):
-    """Returns the connections of all requests that stall."""
-    form = {"Content-Type": "multipart/form-data; boundary=b", "Content-Length": MIB}
-    field = b'--b\r\nContent-Disposition: form-data; name="a"\r\n\r\n' + b"a" * 65_000
+def log_in(node, address, password):
+    login = base64.b64encode(f"ada:{password}".encode()).decode()
+    return visit(node, address, "GET", "/team/", Authorization=f"Basic {login}")
+
+
+def stall_transfers(node, link):
+    """Returns the connections of uploads and downloads that stall."""
     post = {"Host": "shop.example.org", "Content-Length": MIB}
     return [
         begin("PUT", f"{node.url}/inbox/in/open?{link}", {"Transfer-Encoding": "chunked"}),
         *(begin("GET", f"{node.url}/public/text") for _ in range(DOWNLOADS)),
         *(begin("POST", f"{node.url}/", post, b"a" * 1000) for _ in range(POSTS)),
+    ]
+
+
+def stall_forms(node):
+    """Returns the connections of forms that stall. They take all the memory for bodies that their address may have."""
+    form = {"Content-Type": "multipart/form-data; boundary=b", "Content-Length": MIB}
+    field = b'--b\r\nContent-Disposition: form-data; name="a"\r\n\r\n' + b"a" * 65_000
+    return [
         *(begin("POST", f"{node.url}/inbox", form, field) for _ in range(FORMS)),
         # No bucket can have this name, so the HTTP API refuses these forms, and discards their bodies.
         *(begin("POST", f"{node.url}/x", form, field) for _ in range(REFUSED_FORMS)),
@@ -99,14 +109,17 @@ def main():
     with ThreadPoolExecutor(10 * GUESSERS) as threads, contextlib.ExitStack() as connections:
         for number in range(10 * GUESSERS):
             threads.submit(log_in, node, 1 + number % GUESSERS, f"wrong-{number}")
-        for connection in stall(node, link):
+        for connection in stall_transfers(node, link):
             connections.enter_context(connection)
         wait_until("the origin gets uploads", lambda: Origin.waiting)
+        expect(send("POST", f"{node.url}/", b"a=1", {"Host": "shop.example.org"}).status == 204, "a small form fails")
+        for connection in stall_forms(node):
+            connections.enter_context(connection)
         time.sleep(1)
 
         expect(log_in(node, 200, "right-password") == 204, "the right password is refused")
         expect(send("PUT", f"{node.url}/inbox/in/other?{link}", b"bytes").status == 201, "the link takes no other upload")
-        expect(send("POST", f"{node.url}/", b"a=1", {"Host": "shop.example.org"}).status == 204, "a small form fails")
+        expect(visit(node, 200, "POST", "/", b"a=1") == 204, "the small form of another visitor fails")
         node.s3.put_object(Bucket="inbox", Key="key", Body=b"bytes")
         expect(len(node.s3.get_object(Bucket="public", Key="text")["Body"].read()) == 32 * MIB, "a download fails")
         at_origin, mib = len(Origin.waiting), peak_mib(node.process)
