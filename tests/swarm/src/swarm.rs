@@ -39,6 +39,8 @@ pub(crate) struct Swarm {
     pub(crate) message_era: Exclusive<u32>,
     /// Whether any file may be encrypted, and so unreadable at a guest's node.
     pub(crate) has_encryption: Exclusive<bool>,
+    /// The buckets whose encryption a client has tried to turn on since the set-up.
+    pub(crate) encrypted_later: Exclusive<BTreeSet<&'static str>>,
     /// Whether the network secret is being replaced now. Nobody changes access keys meanwhile.
     pub(crate) is_replacing_secret: Exclusive<bool>,
     /// Whether it was ever replaced, which ends all access keys and shared links.
@@ -65,6 +67,7 @@ impl Swarm {
             settled_day: Exclusive::default(),
             message_era: Exclusive::default(),
             has_encryption: Exclusive::default(),
+            encrypted_later: Exclusive::default(),
             is_replacing_secret: Exclusive::default(),
             has_new_secret: Exclusive::default(),
             history,

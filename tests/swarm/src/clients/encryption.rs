@@ -17,7 +17,7 @@ use crate::objects::Kind;
 use crate::plan::Shape;
 use crate::request::Request;
 
-const HEADER: &str = "x-amz-server-side-encryption";
+pub(crate) const HEADER: &str = "x-amz-server-side-encryption";
 
 #[derive(Default)]
 pub(crate) struct Encryption {
@@ -48,7 +48,11 @@ impl Feature for Encryption {
         let bucket = actor.bucket(|bucket| bucket.kind != Kind::Transient);
         let is_safe = bucket.name == "safe";
         if !is_safe && actor.chance(10) {
-            let target = format!("/-/buckets/{}?encryption={}", bucket.name, actor.chance(50));
+            let is_on = actor.chance(50);
+            if is_on {
+                actor.swarm.encrypted_later.lock().insert(bucket.name);
+            }
+            let target = format!("/-/buckets/{}?encryption={is_on}", bucket.name);
             actor.send(&node, &Request::patch(&target));
             return;
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::encryption;
 use crate::actor::Actor;
 use crate::exclusive::Exclusive;
 use crate::features::Feature;
@@ -36,6 +37,7 @@ impl Feature for Multipart {
             return;
         };
         let target = format!("{path}?uploadId={id}");
+        let began_plain = reply.header(encryption::HEADER).is_empty();
 
         let mut list = String::new();
         for (number, part) in (1..).zip(body.bytes().chunks(MIN_PART)) {
@@ -65,7 +67,11 @@ impl Feature for Multipart {
         let now = actor.swarm.now();
         let is_excused = reply.text().contains("<Code>InvalidPart</Code>")
             && actor.swarm.timeline.lock().had_read_errors(began, now);
-        if must_last && !is_excused && matches!(reply.status(), 400 | 404) {
+        // Parts that were stored unencrypted must not become a file of an encrypted bucket.
+        let is_overtaken = began_plain
+            && reply.text().contains("Encryption was turned on")
+            && actor.swarm.encrypted_later.lock().contains(bucket.name);
+        if must_last && !is_excused && !is_overtaken && matches!(reply.status(), 400 | 404) {
             actor.fail(path, "an acknowledged part or its upload is gone");
         }
     }
