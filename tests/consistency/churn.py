@@ -128,7 +128,7 @@ def run(cluster, hosts, options):
     await_blocks(cluster.nodes, options.live)
     # Uploads and their parts are hidden records, which only this count includes.
     added = lambda: first.status()["records"] - records
-    wait_until("only the audit trail has more records than before", lambda: added() <= TRAIL_RECORDS, patience, pause=1)
+    wait_until("only the audit trail has more records than before", lambda: added() <= TRAIL_RECORDS, seconds=patience, pause=1)
     print(f"{now():.0f} s: the nodes have {added()} records more than before")
     print(f"reconciliations that read all records: {[node.status()['counters']['fallbacks'] for node in cluster.nodes]}")
     ratios = lambda: [round(size(node) / earlier, 2) for node, earlier in zip(cluster.nodes, before)]
