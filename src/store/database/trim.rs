@@ -90,6 +90,13 @@ impl Marks {
         self.0.lock().is_none()
     }
 
+    /// Returns how many bytes the marked pages have.
+    fn marked_bytes(&self) -> u64 {
+        let marks = self.0.lock();
+        let words = marks.iter().flatten();
+        words.map(|word| u64::from(word.count_ones()) * PAGE).sum()
+    }
+
     /// Returns the ranges of bytes that the marked ones among `pages` cover.
     fn marked_ranges(&self, pages: Range<u64>) -> io::Result<Vec<Range<u64>>> {
         let marks = self.0.lock();
@@ -143,6 +150,8 @@ fn cancelled() -> io::Error {
 struct Marking {
     overlay: Overlay,
     marks: Marks,
+    /// The pages that were read. Unlike `marks`, this lacks those that later commits have written.
+    read: Marks,
 }
 
 impl StorageBackend for Marking {
@@ -156,6 +165,7 @@ impl StorageBackend for Marking {
         if !is_trim_running {
             return Err(cancelled());
         }
+        self.read.mark(offset, out.len());
         self.overlay.read(offset, out)
     }
 
@@ -216,12 +226,20 @@ pub(crate) enum TrimmerState {
 /// at most one.
 pub struct Trimmer {
     store: Store,
+    /// The bytes on the disk that the last trim has left, without those written during it.
+    trimmed_size: Option<u64>,
+    /// The store's count of commits at the previous poll.
+    commits_at_last_poll: u64,
 }
 
 impl Trimmer {
     /// Returns the trimmer of that store.
     pub fn new(store: Store) -> Self {
-        Self { store }
+        Self {
+            store,
+            trimmed_size: None,
+            commits_at_last_poll: 0,
+        }
     }
 
     /// Trims the database whenever a trim is due. Runs until its runtime ends, or until the file
@@ -260,9 +278,14 @@ impl Trimmer {
         }
     }
 
-    /// Returns whether enough of the database has been freed for a trim to be worthwhile.
-    fn is_due(&self) -> bool {
+    /// Returns whether enough of the database has been freed for a trim to be worthwhile. Call it
+    /// once for each poll.
+    fn is_due(&mut self) -> bool {
         let shared = &self.store.shared;
+        let commits = shared.commits.load(Ordering::Relaxed);
+        let is_idle = commits == self.commits_at_last_poll;
+        self.commits_at_last_poll = commits;
+
         let freed = shared.freed.load(Ordering::Relaxed);
         if freed < MIN_FREED || self.store.degraded().is_some() {
             return false;
@@ -270,7 +293,16 @@ impl Trimmer {
         if shared.is_nearly_full() {
             return true;
         }
-        allocated_bytes(shared).is_ok_and(|allocated| freed >= allocated / WORTHWHILE)
+        let Ok(allocated) = allocated_bytes(shared) else {
+            return false;
+        };
+        // A checkpoint copies every page that it changes, so scattered deletes free many more bytes
+        // than their rows had. In a busy store, the next checkpoint would fill those holes again.
+        let growth = match self.trimmed_size {
+            Some(size) if is_idle => allocated.saturating_sub(size),
+            Some(_) | None => 0,
+        };
+        freed + growth >= allocated / WORTHWHILE
     }
 
     /// Runs one trim, which returns the free pages of the database to the file system. Returns
@@ -281,6 +313,10 @@ impl Trimmer {
         let freed = shared.freed.swap(0, Ordering::Relaxed);
         let result = mark_and_sweep(shared).await;
         shared.database.marks.cancel();
+        if let Ok(size) = result {
+            self.trimmed_size = size;
+        }
+        let result = result.map(|size| size.is_some());
         *shared.trimmer.lock() = if result == Ok(true) {
             TrimmerState::Idle
         } else {
@@ -294,9 +330,9 @@ impl Trimmer {
     }
 }
 
-/// Marks the pages that are in use, and punches holes for the others. Returns false if the file
-/// system cannot punch holes.
-async fn mark_and_sweep(shared: &Arc<Shared>) -> Result<bool, StoreError> {
+/// Marks the pages that are in use, and punches holes for the others. Returns the bytes that are
+/// left on the disk, without those written meanwhile, or `None` if the file system has no holes.
+async fn mark_and_sweep(shared: &Arc<Shared>) -> Result<Option<u64>, StoreError> {
     // This commit frees the pages of the latest deletes, and keeps the next one small.
     shared.queue.ask(Request::Checkpoint).await?;
     shared.database.marks.begin();
@@ -305,7 +341,7 @@ async fn mark_and_sweep(shared: &Arc<Shared>) -> Result<bool, StoreError> {
     // `mark_last_commit` marks.
     shared.queue.ask(Request::Checkpoint).await?;
 
-    let length = shared
+    let MarkedCommit { length, used } = shared
         .run_reading(|shared| mark_last_commit(shared))
         .await?;
 
@@ -314,9 +350,16 @@ async fn mark_and_sweep(shared: &Arc<Shared>) -> Result<bool, StoreError> {
     while readers.strong_count() > 0 && !shared.database.marks.is_cancelled() {
         sleep(READER_POLL_INTERVAL).await;
     }
-    shared
-        .run_reading(move |shared| Ok(sweep(shared, length)?))
-        .await
+    let finish = move |shared: &Arc<Shared>| {
+        if !sweep(shared, length)? {
+            return Ok(None);
+        }
+        // More than `used` may be left, because a file system with large blocks has no small holes.
+        let allocated = allocated_bytes(shared)?;
+        let written = shared.database.marks.marked_bytes().saturating_sub(used);
+        Ok(Some(allocated.saturating_sub(written)))
+    };
+    shared.run_reading(finish).await
 }
 
 /// Returns the bytes that the database takes on the disk, not counting its holes.
@@ -340,8 +383,16 @@ fn freed_earlier(shared: &Shared) -> Result<u64, Error> {
     Ok(allocated_bytes(shared)?.saturating_sub(used))
 }
 
-/// Marks every page of the last commit. Returns the length of the file at that commit.
-fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
+/// The sizes of a commit whose pages are marked, in bytes.
+struct MarkedCommit {
+    /// The length of the file.
+    length: u64,
+    /// The size of the pages that belong to the commit.
+    used: u64,
+}
+
+/// Marks every page of the last commit.
+fn mark_last_commit(shared: &Shared) -> Result<MarkedCommit, Error> {
     let database = &shared.database;
 
     // Freeze the last commit. The reader keeps later commits from reusing the pages of the tables.
@@ -363,9 +414,12 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
     drop(no_checkpoint);
 
     // The integrity check reads every page of the frozen commit, and this backend marks them.
+    let read = Marks::default();
+    read.begin();
     let backend = Marking {
         overlay,
         marks: database.marks.clone(),
+        read: read.clone(),
     };
     let mut frozen = Builder::new()
         .set_cache_size(1 << 20)
@@ -375,7 +429,8 @@ fn mark_last_commit(shared: &Shared) -> Result<u64, Error> {
             "the database fails its integrity check".to_owned(),
         ));
     }
-    Ok(length)
+    let used = read.marked_bytes();
+    Ok(MarkedCommit { length, used })
 }
 
 /// Punches holes for the unmarked pages in the first `length` bytes of the database. No reader of
@@ -492,6 +547,44 @@ mod tests {
         let left = allocated_bytes(&fixture.store.shared).unwrap();
         assert!(left < full / 4 && !trimmer.is_due(), "{left} of {full}");
         assert_intact(&fixture, (0..100).step_by(10));
+    }
+
+    #[tokio::test]
+    async fn pages_that_were_freed_by_rewrites_come_back_when_the_store_is_idle() {
+        let (fixture, mut trimmer) = filled().await;
+        let full = allocated_bytes(&fixture.store.shared).unwrap();
+
+        // The reader makes the trim wait, and keeps the old pages from being reused. Overwrites do
+        // not count as freed.
+        let view = fixture.store.shared.view().unwrap();
+        let overwrite = async {
+            while fixture.store.shared.database.marks.is_cancelled() {
+                sleep(READER_POLL_INTERVAL).await;
+            }
+            for first_seed in [100, 0, 100, 0] {
+                for n in 0..100 {
+                    put(&fixture, n, first_seed + n).await;
+                }
+                checkpoint(&fixture).await;
+            }
+            drop(view);
+        };
+        put(&fixture, 0, 200).await;
+        assert_eq!(join(trimmer.trim(), overwrite).await.0, Ok(true));
+        assert!(!trimmer.is_due() && !trimmer.is_due());
+
+        // These bytes are far less than an eighth of the file.
+        for n in 0..36 {
+            let known = fixture.store.blob(blob(n)).unwrap().unwrap();
+            let deleted = write(&known, 1, 6, Content::Tombstone);
+            fixture.persist(&[(blob(n), &deleted)]).await;
+        }
+        assert!(!trimmer.is_due(), "the writes may go on");
+        assert!(trimmer.is_due());
+        assert_eq!(trimmer.trim().await, Ok(true));
+        let left = allocated_bytes(&fixture.store.shared).unwrap();
+        assert!(left < full, "{left} of {full}");
+        assert_intact(&fixture, 36..100);
     }
 
     #[tokio::test]
