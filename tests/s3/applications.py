@@ -2,7 +2,7 @@
 
 Needs root, a debug build, `haproxy`, and `tofu` (conda-forge's package `opentofu`) on PATH. It takes ten minutes:
 
-    tests/s3/run -m pip install deltalake==1.7.0 slatedb==0.17.0
+    tests/s3/run -m pip install deltalake==1.8.0 slatedb==0.17.0
     tests/s3/run applications.py -v
 
 `KILLS` in the environment says how often each application sees a node die.

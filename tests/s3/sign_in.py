@@ -38,7 +38,7 @@ policies = ["homes"]
 def setUpModule():
     subprocess.run([HERE.parent / "install", "sign-in"], check=True)
     if not (MODULES / "node_modules/oidc-provider").exists():
-        subprocess.run(["npm", "install", "--prefix", MODULES, "--ignore-scripts", "--no-audit", "--no-fund", "oidc-provider@9.16.1"], check=True)
+        subprocess.run(["npm", "install", "--prefix", MODULES, "--ignore-scripts", "--no-audit", "--no-fund", "oidc-provider@9.17.0"], check=True)
 
 
 class Browser:
