@@ -14,13 +14,16 @@ jobs:
     runs-on: ubuntu-24.04
     # Some tests make namespaces and mount small disks, and the versions of the other servers are those of Debian 12.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
       - run: .ci/run

@@ -18,13 +18,12 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::stream;
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Weighter};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::{ContentHash, NodeId};
 use gossip_cdn_server::pool::{Client, Permit, Pool};
 use gossip_cdn_server::request::{reuse, sender_of};
 use parking_lot::Mutex;
-use quick_cache::Weighter;
 use tokio::sync::Semaphore;
 
 use crate::id::Id;
@@ -51,7 +50,7 @@ pub struct Content {
 /// The compressed bodies of a node.
 pub(crate) struct Compression {
     /// The popular results. An empty one means that compressing has gained nothing.
-    hot: quick_cache::sync::Cache<Id, Bytes, ByLength>,
+    hot: memory_cache::Cache<Id, Bytes, ByLength>,
     /// The bodies that are being copied or compressed.
     pending: Mutex<HashSet<Id>>,
     /// The memory for the pending bodies.

@@ -14,13 +14,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_web::http::StatusCode;
 use actix_web::http::header::{HeaderMap, HeaderName, HeaderValue};
 use bytes::Bytes;
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache, Weighter};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::owner::purge::{PurgeNumber, PurgeTarget};
 use gossip_cdn_store::Store;
 use parking_lot::Mutex;
-use quick_cache::Weighter;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{CHUNK, Disk, Location};
@@ -125,7 +124,7 @@ struct Weight;
 pub(crate) struct Entries {
     pub(crate) disk: Arc<Disk>,
     store: Store,
-    hot: quick_cache::sync::Cache<Id, Hot, Weight>,
+    hot: Cache<Id, Hot, Weight>,
     locks: Vec<Mutex<()>>,
     /// Counts towards [`READS_PER_ADMISSION`].
     reads: AtomicU64,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_protocol::WallTime;
 use gossip_cdn_protocol::model::owner::purge::PurgeNumber;
 use parking_lot::Mutex;
@@ -76,7 +76,7 @@ pub(crate) struct Flights {
     running: Mutex<HashMap<Id, Vec<Arc<Flight>>>>,
     /// When the response for a class of requests last could not be stored (Varnish's
     /// *hit-for-miss*).
-    unstorable: quick_cache::sync::Cache<Id, WallTime>,
+    unstorable: Cache<Id, WallTime>,
 }
 
 impl Flight {

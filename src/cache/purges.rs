@@ -113,7 +113,7 @@ impl Worker {
         self.cache.purges.is_reconciled.send_replace(true);
 
         // From then on, pull from each live node in turn.
-        for round in 0_usize.. {
+        for round in 0..=usize::MAX {
             sleep(ROUND_INTERVAL).await;
             let live_nodes = self.service.own_nodes(None).await.unwrap_or_default();
             if !live_nodes.is_empty() {

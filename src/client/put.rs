@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use awc::ClientResponse;
 use awc::body::{BodyStream, BoxBody, SizedStream};
-use awc::error::SendRequestError;
+use awc::error::{ConnectError, SendRequestError};
 use awc::http::{Method, header};
 use bytes::Bytes;
 use futures_util::stream;
@@ -211,12 +211,14 @@ async fn verify(
 /// Returns the error for an upload that got no response after `bytes_sent` bytes.
 ///
 /// If a node refuses an upload before it has read all of it, it closes the connection, and its
-/// response is lost. That looks the same as a node that has stopped, so the error lists the
+/// response may be lost. That looks the same as a node that has stopped, so the error lists the
 /// probable reasons.
 fn upload_error(node: &NodeUrl, bytes_sent: u64, error: &SendRequestError) -> Error {
     let is_broken_connection = matches!(
         error,
-        SendRequestError::Send(_) | SendRequestError::Response(_)
+        SendRequestError::Send(_)
+            | SendRequestError::Response(_)
+            | SendRequestError::Connect(ConnectError::Disconnected)
     );
     if is_broken_connection && bytes_sent > 0 {
         return Error::Failed(format!(

@@ -21,7 +21,7 @@ use actix_web::http::{Method, StatusCode, Version};
 use actix_web::middleware::Next;
 use actix_web::web::Bytes;
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse};
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache, Weighter};
 use gossip_cdn_protocol::BlobId;
 use gossip_cdn_runtime::gossip;
 use gossip_cdn_server::request::reuse::{self, Accounting, BodySource};
@@ -32,8 +32,6 @@ use gossip_cdn_service::auth::Exposure;
 use gossip_cdn_service::barriers::Freshness;
 use gossip_cdn_service::read::reuse::Baseline;
 use prometheus_client::metrics::counter::Counter;
-use quick_cache::Weighter;
-use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
 use crate::{State, auth};

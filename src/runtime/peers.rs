@@ -383,7 +383,7 @@ pub fn host_of(url: &str) -> Option<String> {
 /// because nodes send none.
 ///
 /// Its timeout covers the wait for a free connection, connecting, sending, and the head of the
-/// response. awc has no timeout for the body, so callers must limit that themselves.
+/// response. Callers must limit the time for the body themselves.
 fn build_client(connector: Connector, max_connections: usize) -> Client {
     let settings = ClientSettings {
         connector,

@@ -12,8 +12,7 @@
 //!    access key.
 //! 3. `s3s` recomputes the signature (an HMAC of the canonical request) with that secret, and
 //!    compares it with the client's. Signed chunks of an `aws-chunked` body are verified later, as
-//!    they arrive. A SigV2 signature gets this far only after [`sigv2`] has verified it in constant
-//!    time.
+//!    they arrive. For a SigV2 signature, [`sigv2`] takes the place of `s3s` in steps 2 and 3.
 //! 4. `s3s` calls [`AccessCheck::admit`], which maps the operation to its action in a policy.
 //!    [`gossip_cdn_service::auth`] decides whether the client may do that. An operation that reads
 //!    also passes its read barrier here.

@@ -6,6 +6,7 @@ pub(crate) mod hooks;
 mod incoming;
 mod outgoing;
 mod two_passes;
+mod verified;
 
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
@@ -28,8 +29,9 @@ use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::S3ServiceBuilder;
 
 use self::hooks::Hooks;
+use self::verified::Verified;
 use super::access::{AccessCheck, login, sigv2, sts};
-use super::errors::{ApiError, api_error, code_in};
+use super::errors::{ApiError, api_error, code_in, is_wrong_signature};
 use super::request::Request;
 use super::response::{PublicObject, Substitute, set_header};
 use super::write::form;
@@ -42,6 +44,12 @@ static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| {
     // `s3s` would compare a request's date with the machine's clock. `validation::check_time` uses
     // the network's time instead.
     config.presigned_url_max_skew_time_secs = u32::MAX;
+    // `--max-blob` limits an upload, also one that passes `s3s` twice.
+    config.put_object_max_size = None;
+    config.custom_route_max_body_size = None;
+    // The parameter `x-id` must not choose the operation, because SigV2 does not sign it.
+    config.operation_id_routing = false;
+    config.unsigned_amz_header_allowlist = vec![validation::CLOUDFRONT_ID.to_owned()];
     Arc::new(StaticConfigProvider::new(Arc::new(config)))
 });
 
@@ -173,17 +181,32 @@ async fn handle(access: &Rc<AccessCheck>) -> Result<Response, ApiError> {
 
 /// Lets `s3s` verify and parse the request, and run its operation.
 async fn run_s3s(access: &AccessCheck, hooks: Hooks) -> Result<Response, ApiError> {
-    let path = sigv2::verify(access).await?;
+    let has_v2_signature = sigv2::verify(access).await?;
     validation::check_time(&access.request)?;
-    let request = incoming::convert(&hooks, path)?;
+    let mut request = incoming::convert(&hooks)?;
+    if has_v2_signature {
+        Verified { trailers: None }
+            .replace_signature(&mut request)
+            .map_err(internal_error)?;
+    }
 
     let result = if two_passes::are_needed(&request) {
         Box::pin(two_passes::handle(|| new_service(&hooks), request)).await
     } else {
         new_service(&hooks).build().call(request).await
     };
-    let response = result.map_err(|error| Error::internal(format_args!("{error:?}")))?;
+    let response = result.map_err(internal_error)?;
+    if let Some(refusal) = hooks.take_refusal() {
+        return Err(refusal);
+    }
+    if is_wrong_signature(&response) {
+        return Err(ApiError::wrong_signature());
+    }
     apply_substitute(response)
+}
+
+fn internal_error(error: s3s::HttpError) -> Error {
+    Error::internal(format_args!("{error:?}"))
 }
 
 /// Has `s3s` verify the signature of an STS request whose `body` has been read, without running an
@@ -194,10 +217,10 @@ pub(crate) async fn verify_signature(
 ) -> Result<(), ApiError> {
     validation::check_time(&access.request)?;
     let hooks = Hooks::new(access, None);
-    let request = incoming::convert(&hooks, "/".to_owned())?.map(|_| body.into());
+    let request = incoming::convert(&hooks)?.map(|_| body.into());
     let verdict = two_passes::verify(new_service(&hooks), request)
         .await
-        .map_err(|error| Error::internal(format_args!("{error:?}")))?;
+        .map_err(internal_error)?;
     match verdict {
         Ok(accepted) if accepted.credentials.is_some() => Ok(()),
         // `s3s` also accepts a request that has no signature.

@@ -192,7 +192,7 @@ pub(super) async fn list_buckets(
     let entries = buckets.into_iter().map(|bucket| dto::Bucket {
         name: Some(bucket.name),
         creation_date: timestamp(bucket.created),
-        bucket_region: None,
+        ..Default::default()
     });
     let list = dto::ListBucketsOutput {
         buckets: Some(entries.collect()),
@@ -215,7 +215,7 @@ pub(super) async fn create_bucket(
     let defaults = call.service.buckets.default_config();
     let is_public = call.acl_of_new_object(&defaults)? == Some(Acl::PublicRead);
     let has_locks = input.object_lock_enabled_for_bucket == Some(true);
-    let tags = tags::of_new_bucket(call)?;
+    let tags = tags::of_new_bucket(input.create_bucket_configuration)?;
     // Each initial setting needs the right that a later change of it would need.
     for (is_needed, action) in [
         (is_public, Action::PutBucketAcl),
@@ -261,6 +261,7 @@ pub(super) async fn create_bucket(
 
     Ok(S3Response::new(dto::CreateBucketOutput {
         location: Some(format!("/{name}")),
+        ..Default::default()
     }))
 }
 

@@ -23,6 +23,7 @@ use gossip_cdn_service::Error;
 use s3s::dto::StreamingBlob;
 use s3s::{StdError, TrailingHeaders};
 
+pub(crate) use self::fields::with_checksum;
 use self::hashers::BodyHashers;
 pub(crate) use self::hashers::Checksummer;
 use super::errors::{ApiError, api_error};
@@ -43,23 +44,6 @@ const CRC32_OF_EMPTY_BODY: &str = "AAAAAA==";
 /// Why a body with large signed chunks was not read.
 pub(super) const NO_MEMORY: &str =
     "this client has used up its share of the memory for large signed chunks";
-
-/// Builds a structure of `s3s` from an `Option<&Checksum>` and its other fields. Such structures
-/// have one checksum field for each algorithm.
-macro_rules! with_checksum {
-    ($checksum:expr, $name:ident { $($fields:tt)* }) => {{
-        let [crc32, crc32c, crc64nvme, sha1, sha256] = $crate::checksums::fields::of($checksum);
-        s3s::dto::$name {
-            checksum_crc32: crc32,
-            checksum_crc32c: crc32c,
-            checksum_crc64nvme: crc64nvme,
-            checksum_sha1: sha1,
-            checksum_sha256: sha256,
-            $($fields)*
-        }
-    }};
-}
-pub(crate) use with_checksum;
 
 /// Returns the type of a multipart upload's checksum: the requested one, or else the algorithm's
 /// default. Fails if S3 does not support the requested type with that algorithm.

@@ -11,7 +11,6 @@ use gossip_cdn_service::multipart::{Completed, Completion, Progress, StoredPart}
 use gossip_cdn_service::{Error, Service};
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto;
-use s3s::xml::{Deserialize as _, Deserializer};
 
 use super::buckets::encryption;
 use super::checksums::{
@@ -39,11 +38,11 @@ pub(super) async fn complete_multipart_upload(
         return Ok(response.into_response());
     }
 
-    // Parse the list of parts from the raw XML. `input` lacks it, because `s3s` does not know all
-    // checksum algorithms.
-    let Some(listed_parts) = call.xml.as_deref().and_then(parse_part_list) else {
-        return Err(api_error!(MalformedXML, "The list of parts is not valid."));
-    };
+    let listed_parts = input
+        .multipart_upload
+        .unwrap_or_default()
+        .parts
+        .unwrap_or_default();
     let Completed {
         payload,
         copies,
@@ -78,15 +77,6 @@ pub(super) async fn complete_multipart_upload(
         document::response("CompleteMultipartUploadResult", &output),
         headers,
     )
-}
-
-/// Parses the list of parts in the body of the request. Returns `None` if it is malformed.
-fn parse_part_list(xml: &[u8]) -> Option<Vec<dto::CompletedPart>> {
-    let xml = fields::incoming_xml(str::from_utf8(xml).ok()?);
-    let mut deserializer = Deserializer::new(xml.as_bytes());
-    let list = dto::CompletedMultipartUpload::deserialize(&mut deserializer).ok()?;
-    deserializer.expect_eof().ok()?;
-    Some(list.parts.unwrap_or_default())
 }
 
 /// Checks the parts and the size that the client has declared, and writes the object that these
@@ -230,15 +220,8 @@ fn find_part<'a>(
 
 /// Returns whether a part was uploaded with every checksum that the client lists for it.
 fn has_checksums(part: &StoredPart, listed: &dto::CompletedPart) -> bool {
-    let listed_fields = [
-        &listed.checksum_crc32,
-        &listed.checksum_crc32c,
-        &listed.checksum_crc64nvme,
-        &listed.checksum_sha1,
-        &listed.checksum_sha256,
-    ];
     let stored_fields = fields::of(part.digests.checksum.as_ref());
-    listed_fields
+    fields::checksums_in!(listed)
         .into_iter()
         .zip(stored_fields)
         .all(|(listed, stored)| match listed.as_deref() {

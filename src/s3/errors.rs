@@ -13,6 +13,7 @@ use s3s::{S3Error, S3ErrorCode, S3Result};
 
 use self::details::{ErrorDetails, ErrorSubject};
 use super::request::Request;
+use super::xml::is_forbidden_in_xml;
 
 /// Why a request failed.
 #[derive(Debug, Clone)]
@@ -36,10 +37,6 @@ macro_rules! api_error {
     };
 }
 pub(crate) use api_error;
-
-/// The message for `SignatureDoesNotMatch`, which `s3s` raises without one.
-const WRONG_SIGNATURE: &str =
-    "The signature does not match. Check the secret key, and that no proxy changes the request.";
 
 impl ApiError {
     /// Returns an error with the status that S3 uses for its code.
@@ -89,7 +86,11 @@ impl ApiError {
     }
 
     pub(super) fn wrong_signature() -> Self {
-        api_error!(SignatureDoesNotMatch, "{WRONG_SIGNATURE}")
+        api_error!(
+            SignatureDoesNotMatch,
+            "The signature does not match. Check the secret key, and that no proxy changes the \
+             request."
+        )
     }
 
     pub(super) fn precondition() -> Self {
@@ -125,7 +126,9 @@ impl ApiError {
     /// Converts the code, the status and the message for `s3s`, and adds the id under which the log
     /// has the request.
     pub(super) fn to_s3_error(&self, request: &Request) -> S3Error {
-        let mut error = S3Error::with_message(self.0.code.clone(), self.0.message.clone());
+        // A message may quote the client, and XML cannot hold every character.
+        let message = self.0.message.replace(is_forbidden_in_xml, "\u{fffd}");
+        let mut error = S3Error::with_message(self.0.code.clone(), message);
         error.set_status_code(self.0.status);
         error.set_request_id(id_of(&request.http));
         error
@@ -233,7 +236,7 @@ fn with_document(mut response: HttpResponseBuilder, code: &str, message: &str) -
         .body(xml)
 }
 
-/// Returns the code in the error document of a response, or `None` if the response is no error.
+/// Returns the code in the error document of a response, or `None` if it has no such document.
 pub(super) fn code_in(response: &s3s::HttpResponse) -> Option<String> {
     if response.status().as_u16() < 400 {
         return None;
@@ -242,6 +245,13 @@ pub(super) fn code_in(response: &s3s::HttpResponse) -> Option<String> {
     let (_, after_tag) = str::from_utf8(&xml).ok()?.split_once("<Code>")?;
     let (code, _) = after_tag.split_once('<')?;
     Some(code.to_owned())
+}
+
+/// Returns whether `s3s` has refused a request because of its signature. Its response to a `HEAD`
+/// has no error document, so every 403 without one counts.
+pub(super) fn is_wrong_signature(response: &s3s::HttpResponse) -> bool {
+    response.status() == StatusCode::FORBIDDEN
+        && code_in(response).is_none_or(|code| code == "SignatureDoesNotMatch")
 }
 
 /// Converts an error of the access check. The usual advice to send a key with curl is of no use to

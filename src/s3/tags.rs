@@ -4,7 +4,6 @@ use gossip_cdn_protocol::model::grant::policy;
 use gossip_cdn_protocol::model::object::Tags;
 use gossip_cdn_protocol::model::object::edit::Annotation;
 use http1::HeaderMap;
-use s3s::xml::{DeResult, Deserializer};
 use s3s::{S3Response, dto};
 
 use super::errors::{ApiError, api_error};
@@ -42,33 +41,14 @@ pub(super) fn of_new_object(request: &Request) -> Result<Tags, ApiError> {
 }
 
 /// Returns the validated tags in the body of a CreateBucket request, or `None` if it has none.
-/// `s3s` does not know that element.
-pub(super) fn of_new_bucket(call: &Call) -> Result<Option<Tags>, ApiError> {
-    let Some(xml) = &call.xml else {
-        return Ok(None);
-    };
-    let list = parse_bucket_tags(xml)
-        .map_err(|_| api_error!(MalformedXML, "A tag has one key and one value."))?;
+pub(super) fn of_new_bucket(
+    configuration: Option<dto::CreateBucketConfiguration>,
+) -> Result<Option<Tags>, ApiError> {
+    let list = configuration.unwrap_or_default().tags.unwrap_or_default();
     if list.is_empty() {
         return Ok(None);
     }
     validate_tags(list, Tags::MAX_OF_BUCKET).map(Some)
-}
-
-/// Reads the tags in a `CreateBucketConfiguration` document, and skips its other elements.
-fn parse_bucket_tags(xml: &[u8]) -> DeResult<Vec<dto::Tag>> {
-    let mut tags = Vec::new();
-    Deserializer::new(xml).named_element("CreateBucketConfiguration", |configuration| {
-        configuration.for_each_element(|element, name| {
-            if name == b"Tags" {
-                tags.extend(element.list_content::<dto::Tag>("Tag")?);
-                Ok(())
-            } else {
-                element.text(|_| Ok(()))
-            }
-        })
-    })?;
-    Ok(tags)
 }
 
 /// Replaces the tags of the version with that id, or of the current version if there is no id.

@@ -25,6 +25,8 @@ use super::whole_seconds;
 const MAX_SKEW: Duration = Duration::from_mins(15);
 /// Longest life of a presigned URL, in seconds. S3 has the same limit for SigV4.
 const MAX_PRESIGNED_SECONDS: u64 = 7 * 24 * 3600;
+/// The header that CloudFront adds to a request after the client has signed it.
+pub(super) const CLOUDFRONT_ID: &str = "x-amz-cf-id";
 /// The operations that a presigned SigV2 URL may run. SigV2 signs only some parameters, so whoever
 /// has a URL for another operation could change what it does, for example the prefix of a listing.
 const PRESIGNED_V2: [&str; 5] = [
@@ -153,8 +155,7 @@ fn check_query(request: &Request) -> Result<(), ApiError> {
         ));
     }
 
-    // `s3s` leaves a repeated parameter out of a SigV2 signature, but still uses it to choose the
-    // operation.
+    // A SigV2 signature covers only one value of a parameter.
     let mut seen = BTreeSet::new();
     for (name, _) in &request.parameters {
         if !seen.insert(name) {
@@ -344,11 +345,10 @@ fn check_signed_headers(request: &Request, signed_headers: &str) -> Result<(), A
     Ok(())
 }
 
-/// Returns whether a header belongs to S3 and must be listed in `SignedHeaders`. CloudFront adds
-/// its headers after the client has signed, and the hash of the body is always a part of the signed
-/// text.
+/// Returns whether a header belongs to S3 and must be listed in `SignedHeaders`. The hash of the
+/// body is always a part of the signed text.
 fn must_be_signed(name: &str) -> bool {
-    name.starts_with("x-amz-") && !name.starts_with("x-amz-cf-") && name != "x-amz-content-sha256"
+    name.starts_with("x-amz-") && name != CLOUDFRONT_ID && name != "x-amz-content-sha256"
 }
 
 /// Checks that the date of a request with a SigV2 `Authorization` header is close to the network's

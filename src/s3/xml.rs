@@ -30,6 +30,12 @@ pub(super) fn is_body_of(operation: &str) -> bool {
     }
 }
 
+/// Returns whether this is one of the control characters that XML 1.0 forbids, even as a reference
+/// (section 2.2). `s3s` reads them, but answers 500 if a response has one.
+pub(super) fn is_forbidden_in_xml(character: char) -> bool {
+    character < ' ' && !matches!(character, '\t' | '\n' | '\r')
+}
+
 /// Reads the document in the body of a request, and verifies its digests and its elements. Returns
 /// `None` if the body is empty.
 pub(super) async fn receive(request: &Request, operation: &str) -> Result<Option<Bytes>, ApiError> {

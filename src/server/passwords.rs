@@ -10,10 +10,9 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_platform::password::{hash, verify};
 use gossip_cdn_platform::threads::spawn_blocking;
-use quick_cache::sync::Cache;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 

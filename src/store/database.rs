@@ -28,7 +28,7 @@ use health::Health;
 use overlay::Overlay;
 use parking_lot::{Mutex, RwLock};
 use redb::{
-    Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend,
+    BackendError, Builder, DatabaseError, Error, ReadTransaction, ReadableDatabase, StorageBackend,
     WriteTransaction,
 };
 use trim::Marks;
@@ -204,12 +204,12 @@ struct DatabaseFile {
 
 impl DatabaseFile {
     /// Runs `act` on the file, and reports its error to [`Health`]. Fails if the file is closed.
-    fn with_file<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> io::Result<T> {
+    fn with_file<T>(&self, act: impl FnOnce(&File) -> io::Result<T>) -> Result<T, BackendError> {
         let file = self.file.read();
         let file = file
             .as_ref()
             .ok_or_else(|| io::Error::other("the database is closed"))?;
-        act(file).inspect_err(|error| self.health.on_io_error(error))
+        Ok(act(file).inspect_err(|error| self.health.on_io_error(error))?)
     }
 
     /// Runs `act` through [`Self::with_file`], unless a test makes `operation` fail.
@@ -217,7 +217,7 @@ impl DatabaseFile {
         &self,
         operation: Operation<'_>,
         act: impl FnOnce(&File) -> io::Result<()>,
-    ) -> io::Result<()> {
+    ) -> Result<(), BackendError> {
         self.with_file(|file| {
             self.faults.inject(&self.path, file, operation)?;
             act(file)
@@ -226,31 +226,31 @@ impl DatabaseFile {
 }
 
 impl StorageBackend for DatabaseFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.with_file(|file| Ok(file.metadata()?.len()))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.perform(Operation::Read, |file| file.read_exact_at(out, offset))
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.perform(Operation::Resize, |file| file.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.perform(Operation::Sync, File::sync_data)
     }
 
     /// Writes to the file. Marks the pages first, so that a running trim punches no hole into them.
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.marks.mark(offset, data.len());
         self.perform(Operation::Write(offset, data), |file| {
             file.write_all_at(data, offset)
         })
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         *self.file.write() = None;
         Ok(())
     }

@@ -32,7 +32,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::model::signing::SecretKey;
 use gossip_cdn_protocol::model::summary::Summary;
 use parking_lot::Mutex;
-use redb::{Durability, Error, ReadableDatabase, WriteTransaction};
+use redb::{Durability, Error, ReadableDatabase, ReadableTable as _, WriteTransaction};
 use tokio::sync::mpsc;
 
 use super::blocks::damage::{DamageCounts, Damages};

@@ -22,13 +22,12 @@ use bao_tree::io::sync::ReadAt;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Shard;
 use gossip_cdn_protocol::model::layout::retention::LocalShard;
 use gossip_cdn_protocol::wire::{Inventory, ShardHashes};
 use gossip_cdn_protocol::{Block, ContentHash, NodeId, Store as _, StoreError};
-use quick_cache::sync::Cache;
 use redb::Error;
 use uuid::Uuid;
 

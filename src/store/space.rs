@@ -26,12 +26,11 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::layout::retention::Space;
 use gossip_cdn_protocol::store::Missing;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 
 use self::shortage::Need;
 use crate::disks::{DiskId, DiskUsage};

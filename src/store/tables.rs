@@ -25,7 +25,9 @@ use gossip_cdn_protocol::log::outcome::{Pin, RequestId};
 use gossip_cdn_protocol::model::item::{KeyHash, RecordKey};
 use gossip_cdn_protocol::model::record::floors::Floor;
 use gossip_cdn_protocol::{BlobId, ContentHash, Stamp};
-use redb::{Error, Key, ReadTransaction, TableDefinition, Value, WriteTransaction};
+use redb::{
+    Error, Key, ReadTransaction, ReadableTable as _, TableDefinition, Value, WriteTransaction,
+};
 use uuid::Uuid;
 
 use crate::remote::ObjectName;

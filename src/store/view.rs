@@ -26,7 +26,9 @@ use gossip_cdn_protocol::Record;
 use gossip_cdn_protocol::model::item::RecordKey;
 use memtable::{Direction, Memtable};
 use parking_lot::RwLock;
-use redb::{AccessGuard, Error, Key, Range, ReadOnlyTable, ReadTransaction, StorageError, Value};
+use redb::{
+    Error, Key, OwnedAccessGuard, OwnedRange, ReadOnlyTable, ReadTransaction, StorageError, Value,
+};
 
 use super::tables::encoding::{self, RowReader, write_number};
 use super::tables::{self, Row, StoreTable};
@@ -207,7 +209,7 @@ impl SharedView {
 
 /// A key or a value, from the tables or from memory.
 pub(super) enum Found<V: Value + 'static> {
-    Stored(AccessGuard<'static, V>),
+    Stored(OwnedAccessGuard<V>),
     Recent(Bytes),
 }
 
@@ -287,7 +289,7 @@ impl View {
         let recent = self.recent_value(table.number, K::as_bytes(&key).as_ref());
         match recent {
             Some(value) => Ok(value.map(Found::Recent)),
-            None => Ok(self.stored(table)?.get(key)?.map(Found::Stored)),
+            None => Ok(self.stored(table)?.get_owned(key)?.map(Found::Stored)),
         }
     }
 
@@ -370,7 +372,8 @@ impl View {
         }
         .peekable();
         let has_recent = active.peek().is_some() || frozen.peek().is_some();
-        let stored = self.stored(table)?.range::<K::SelfType<'key>>(keys)?;
+        let bounds = (keys.start_bound(), keys.end_bound());
+        let stored = self.stored(table)?.range_owned(bounds)?;
         Ok(Rows {
             active,
             frozen,
@@ -402,7 +405,7 @@ impl View {
 }
 
 /// The result of reading one row from the tables.
-type StoredRow<K, V> = Result<(AccessGuard<'static, K>, AccessGuard<'static, V>), StorageError>;
+type StoredRow<K, V> = Result<(OwnedAccessGuard<K>, OwnedAccessGuard<V>), StorageError>;
 type MemtableRows<'view> = Peekable<Box<dyn Iterator<Item = Row> + 'view>>;
 
 /// The rows of a table in the order of their keys, merged from the two memtables and the database.
@@ -412,7 +415,7 @@ pub(super) struct Rows<'view, K: Key + 'static, V: Value + 'static> {
     frozen: MemtableRows<'view>,
     /// Whether the memtables have any rows in the range.
     has_recent: bool,
-    stored: Range<'static, K, V>,
+    stored: OwnedRange<K, V>,
     /// A row that was read from the tables and not returned yet.
     peeked: Option<StoredRow<K, V>>,
     direction: Direction,

@@ -7,9 +7,8 @@
 
 use std::hash::{BuildHasher as _, RandomState};
 
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_schema::site::paths::matches_wildcards;
-use parking_lot::Mutex;
-use quick_cache::unsync::Cache;
 
 use crate::redaction::parameter_name;
 
@@ -25,14 +24,14 @@ const MAX_PARAMETERS: usize = 8;
 pub(crate) struct Variants {
     /// Maps the hash of a URL with at most one parameter left out to the hash of the latest whole
     /// URL that it came from.
-    seen: Mutex<Cache<u64, u64>>,
+    seen: Cache<u64, u64>,
     hasher: RandomState,
 }
 
 impl Default for Variants {
     fn default() -> Self {
         Self {
-            seen: Mutex::new(Cache::new(REMEMBERED)),
+            seen: memory_cache::new(REMEMBERED),
             hasher: RandomState::new(),
         }
     }
@@ -81,9 +80,8 @@ impl Variants {
     /// Records that `remainder`, the hash of a URL with one query parameter left out, came from the
     /// URL with the hash `url`. Returns the hash of the URL that it came from before.
     fn remember(&self, remainder: u64, url: u64) -> Option<u64> {
-        let mut seen = self.seen.lock();
-        let earlier_url = seen.get(&remainder).copied();
-        seen.insert(remainder, url);
+        let earlier_url = self.seen.get(&remainder);
+        self.seen.insert(remainder, url);
         earlier_url
     }
 }

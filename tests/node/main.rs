@@ -9,7 +9,6 @@
     reason = "the middleman and the fake peer are rooms of their own; what they offer is public \
               there"
 )]
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(
     clippy::disallowed_methods,
     reason = "a test measures time and makes threads of its own"

@@ -1,11 +1,14 @@
 """Signatures, and what a key for one bucket cannot reach. `test_matrix` has the rights for each operation."""
 
+import base64
+import hmac
 import uuid
+from email.utils import formatdate
 
 from botocore import UNSIGNED
 from botocore.exceptions import ClientError
 
-from nodes import Node, WithBucket, client, send, signed
+from nodes import KEY, SECRET, Node, WithBucket, client, send, signed
 
 WEEK = 7 * 24 * 3600
 
@@ -214,6 +217,29 @@ class Access(WithBucket):
         self.assertEqual(len(s3.get_bucket_acl(Bucket=self.bucket)["Grants"]), 1)
         hosted = s3.generate_presigned_url("get_object", at).replace(f"/{self.bucket}", "", 1)
         self.assertEqual(send("GET", hosted, headers={"Host": f"{self.bucket}.localhost"}).data, b"1")
+
+    def test_version_2_may_have_its_date_in_x_amz_date(self):
+        self.a.s3.put_object(**self.at, Body=b"1")
+        for date in formatdate(usegmt=True), formatdate(usegmt=True).replace("GMT", "+0000"):
+            text = f"GET\n\n\n\nx-amz-date:{date}\n/{self.bucket}/key"
+            signature = base64.b64encode(hmac.digest(SECRET.encode(), text.encode(), "sha1")).decode()
+            headers = {"Authorization": f"AWS {KEY}:{signature}", "x-amz-date": date}
+            self.assertEqual(send("GET", self.url, headers=headers).data, b"1")
+
+    def test_version_2_covers_an_upload_with_a_header_in_utf_8(self):
+        url = client(self.a.url, signature_version="s3").generate_presigned_url("put_object", self.at)
+        body = bytes(2 << 20)
+        self.assertEqual(send("PUT", url, body, {"Content-Disposition": 'inline; filename="ü"'.encode()}).status, 200)
+        self.assertEqual(send("HEAD", self.url, headers=signed("HEAD", self.url)).getheader("Content-Length"), str(len(body)))
+
+    def test_x_id_does_not_choose_the_operation(self):
+        self.a.s3.put_object(**self.at, Body=b"1")
+        url = self.url + "?x-id=GetObjectTagging"
+        self.assertEqual(send("GET", url, headers=signed("GET", url)).data, b"1")
+
+    def test_cloudfront_may_add_its_header_after_the_signature(self):
+        self.a.s3.put_object(**self.at, Body=b"1")
+        self.assertEqual(send("GET", self.url, headers={**signed("GET", self.url), "x-amz-cf-id": "request"}).data, b"1")
 
     def test_a_wrong_signature_of_version_2_is_refused_before_s3s_sees_the_request(self):
         # s3s would first complain that the URL has expired, and that the name of the bucket is too short.

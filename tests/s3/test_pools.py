@@ -42,6 +42,10 @@ class Pools(unittest.TestCase):
         self.hold("uploads", 4, [begin("PUT", url, {"Content-Length": 1000}) for _ in range(8)], other)
         other.s3.upload_part(**part, Body=b"bytes")
 
+    def test_one_request_may_upload_more_than_5_gib(self):
+        url = self.node.s3.generate_presigned_url("put_object", AT)
+        self.hold("uploads", 1, [begin("PUT", url, {"Content-Length": 5 * 1024 * MIB + 1})])
+
     def test_memory_is_reserved_for_a_large_signed_chunk(self):
         url = f"{self.node.url}/bucket/key"
         headers = {"x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "x-amz-decoded-content-length": str(8 * MIB)}
@@ -83,3 +87,14 @@ class Pools(unittest.TestCase):
         self.assertEqual(sorted(statuses), [403] * 3 + [429] * 7)
         self.assertEqual(status("192.0.2.1", (KEY, SECRET)), 429)
         self.assertEqual((status("192.0.2.2", (KEY, SECRET)), status("192.0.2.1", self.node.issue("read"))), (200, 200))
+
+    def test_wrong_signatures_count_although_the_response_to_a_head_has_no_error_code(self):
+        def status(secret):
+            url = f"{self.node.url}/bucket"
+            return send("HEAD", url, headers={**signed("HEAD", url, (), KEY, secret), "X-Forwarded-For": "192.0.2.3"}).status
+
+        self.assertEqual(status(SECRET), 200)
+        with ThreadPoolExecutor(10) as threads:
+            statuses = threads.map(status, [f"guess-{number}" for number in range(10)])
+        self.assertEqual(sorted(statuses), [403] * 3 + [429] * 7)
+        self.assertEqual(status(SECRET), 429)

@@ -12,11 +12,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::blocks::Segment;
 use parking_lot::Mutex;
-use quick_cache::sync::Cache;
 use tokio::time::Instant;
 
 /// A block of at most so many bytes has no Merkle tree on disk. A holder reads all of it for any

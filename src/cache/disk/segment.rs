@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use gossip_cdn_platform::file::{Access, before_access, fill_if_cached};
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 
 use crate::id::Id;
 
@@ -60,7 +60,7 @@ pub(super) struct OpenSegment {
 pub(super) struct Folder {
     path: PathBuf,
     /// The data files that were read lately, by their segments.
-    open: quick_cache::sync::Cache<u32, Arc<File>>,
+    open: Cache<u32, Arc<File>>,
 }
 
 /// Encodes an item for the disk: splits it into chunks, and puts a checksum before each.

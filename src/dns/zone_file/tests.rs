@@ -20,7 +20,7 @@ fn bytes(record: &str) -> Vec<u8> {
     rdata.anything
 }
 
-/// domain 0.12.3 by itself refuses times with units and UTF-8, and reads `@` in data as a label.
+/// domain 0.13.1 by itself refuses times with units and UTF-8, and reads `@` in data as a label.
 #[test]
 fn a_file_is_read_as_bind_reads_it() {
     let file = "\u{feff}@ IN SOA ns hostmaster ( 7 1d ; refresh\r\n 2h 4W 1h30m )\r\n\

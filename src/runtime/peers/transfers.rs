@@ -476,8 +476,8 @@ async fn post(
     }
 }
 
-/// Returns the next chunk of a body, or `None` at its end. That end may come too early: if the
-/// holder closes the connection, awc ends the body without an error.
+/// Returns the next chunk of a body, or `None` at its end. That end may come too early, if the
+/// holder closes the connection.
 ///
 /// Fails with [`FetchError::Unreachable`] if no chunk comes for [`IDLE`], or the `pace` is not
 /// kept.

@@ -1,9 +1,8 @@
-//! Verifies AWS Signature Version 2 (SigV2) in constant time, before the `s3s` crate sees the
-//! request.
+//! Verifies AWS Signature Version 2 (SigV2) in constant time.
 //!
-//! `s3s` compares such a signature as an ordinary string, so its timing could show how much of a
-//! guess is right. It still verifies the signature a second time, but gets only those that are
-//! known to be right. A form never reaches `s3s`: see [`crate::write::form`].
+//! The `s3s` crate never sees such a signature. It would refuse those of real clients: for example,
+//! it expects an `x-amz-date` in the format of version 4. A form has its own signature: see
+//! [`crate::write::form`].
 
 use std::collections::BTreeSet;
 
@@ -20,8 +19,7 @@ use crate::errors::{ApiError, api_error};
 use crate::marks::bucket_in_host;
 use crate::request::Request;
 
-/// The query parameters that a signature covers, in the order in which it covers them. `s3s` must
-/// use the same ones.
+/// The query parameters that a signature covers, in the order in which it covers them.
 const SIGNED_PARAMETERS: &str = "\
      accelerate acl analytics cors defaultObjectAcl delete inventory lifecycle location logging \
      metrics notification object-lock partNumber policy replication requestPayment \
@@ -94,13 +92,13 @@ impl<'a> Signature<'a> {
     }
 }
 
-/// Verifies the SigV2 signature of a request, if it has one. Returns the path as the client has
-/// signed it, because `s3s` verifies the signature again.
-pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
+/// Verifies the SigV2 signature of a request. Returns whether it has one, and fails if that is
+/// wrong.
+pub(crate) async fn verify(access: &AccessCheck) -> Result<bool, ApiError> {
     let request = &access.request;
     let path = request.http.path();
     let Some(signature) = Signature::of(request)? else {
-        return Ok(path.to_owned());
+        return Ok(false);
     };
     let secret = Box::pin(access.secret_of(signature.key_id)).await?;
 
@@ -115,7 +113,7 @@ pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
     for spelling in spellings {
         let expected = sign(&secret, &string_to_sign(request, signature.time, &spelling));
         if expected.matches(&signature.value) {
-            return Ok(spelling);
+            return Ok(true);
         }
     }
     Err(ApiError::wrong_signature())
@@ -123,7 +121,7 @@ pub(crate) async fn verify(access: &AccessCheck) -> Result<String, ApiError> {
 
 /// Returns the session token in the query of a presigned SigV2 URL, unless the request also has it
 /// as a header. The signature covers this parameter as if it were a header.
-pub(crate) fn token_in_url(request: &Request) -> Option<&str> {
+fn token_in_url(request: &Request) -> Option<&str> {
     let is_presigned = request.parameter("Signature").is_some();
     if is_presigned && request.header(SESSION_TOKEN).is_none() {
         request.parameter(SESSION_TOKEN)

@@ -1,10 +1,8 @@
-//! Splits the unsigned chunks (frames) of an `aws-chunked` request body into shorter frames, to
-//! bound memory use.
+//! Splits the unsigned chunks (frames) of an `aws-chunked` request body into shorter frames.
 //!
-//! The `s3s` crate buffers each frame completely before it passes the frame on, and a client may
-//! send a whole object as one frame. A frame consists of a line with its length in hexadecimal
-//! digits, then its bytes, then a line end. The last frame has length 0, and is followed by the
-//! trailers.
+//! A client may send a whole object as one frame, but the `s3s` crate cannot read the length of a
+//! frame of 4 GiB or more. A frame consists of a line with its length in hexadecimal digits, then
+//! its bytes, then a line end. The last frame has length 0, and is followed by the trailers.
 
 use bytes::Bytes;
 

@@ -13,11 +13,12 @@ use http1::Extensions;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
-use s3s::{S3Result, TrailingHeaders};
+use s3s::{S3Error, S3Result, TrailingHeaders};
 use send_wrapper::SendWrapper;
 
-use super::two_passes::Verified;
+use super::verified::Verified;
 use crate::access::{AccessCheck, Credential};
+use crate::errors::ApiError;
 use crate::request::{Call, Request};
 
 /// Implements the traits of `s3s` for one request. That crate demands `Send`, but starts no task,
@@ -32,6 +33,8 @@ struct Shared {
     /// The admitted call, between the access check and the operation. `s3s` calls these separately,
     /// and passes on only values that can be cloned.
     call: RefCell<Option<Call>>,
+    /// Why a hook has refused the request. The response of `s3s` does not always tell.
+    refusal: RefCell<Option<ApiError>>,
 }
 
 impl Hooks {
@@ -40,6 +43,7 @@ impl Hooks {
             access: Rc::clone(access),
             plain_sender,
             call: RefCell::new(None),
+            refusal: RefCell::new(None),
         })))
     }
 
@@ -74,9 +78,21 @@ impl Hooks {
         SendWrapper::new(Call { trailers, ..call })
     }
 
+    /// Takes the error with which a hook has refused the request, if one has.
+    pub(super) fn take_refusal(&self) -> Option<ApiError> {
+        self.0.refusal.take()
+    }
+
+    /// Stores the error of a hook, and converts it for `s3s`.
+    fn refuse(&self, error: ApiError) -> S3Error {
+        let converted = error.to_s3_error(self.request());
+        self.0.refusal.replace(Some(error));
+        converted
+    }
+
     /// Runs the access check, and stores the call for its operation.
     async fn admit(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
-        // `s3s` has verified a signature either now, or in the first of two passes.
+        // Either `s3s` has just verified a signature, or that was done earlier.
         let is_signed =
             context.credentials().is_some() || context.extensions_mut().get::<Verified>().is_some();
         let credential = if is_signed {
@@ -92,7 +108,7 @@ impl Hooks {
         let call = access
             .admit(credential, context.s3_op().name(), context.s3_path())
             .await
-            .map_err(|error| error.to_s3_error(self.request()))?;
+            .map_err(|error| self.refuse(error))?;
         self.0.call.replace(Some(call));
         Ok(())
     }
@@ -112,9 +128,7 @@ impl S3Host for Hooks {
 impl S3Auth for Hooks {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         let secret = SendWrapper::new(self.0.access.secret_of(access_key));
-        secret
-            .await
-            .map_err(|error| error.to_s3_error(self.request()))
+        secret.await.map_err(|error| self.refuse(error))
     }
 }
 

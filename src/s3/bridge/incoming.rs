@@ -10,7 +10,6 @@ use send_wrapper::SendWrapper;
 
 use super::frames::Reframer;
 use super::hooks::Hooks;
-use crate::access::sigv2;
 use crate::checksums::NO_MEMORY;
 use crate::errors::{ApiError, api_error};
 use crate::request::Request;
@@ -22,11 +21,10 @@ const MAX_BUFFERED: usize = 16 << 20;
 /// bounds their sum.
 const UNRESERVED: usize = 2 << 20;
 
-/// Converts the actix-web request in `hooks` into one for `s3s`. `path` replaces its path, because
-/// a SigV2 signature may cover another spelling of it.
-pub(super) fn convert(hooks: &Hooks, path: String) -> Result<s3s::HttpRequest, ApiError> {
+/// Converts the actix-web request in `hooks` into one for `s3s`.
+pub(super) fn convert(hooks: &Hooks) -> Result<s3s::HttpRequest, ApiError> {
     let request = hooks.request();
-    let mut uri = path;
+    let mut uri = request.http.path().to_owned();
     if let Some(query) = request.http.uri().query() {
         uri.extend(["?", query]);
     }
@@ -52,10 +50,6 @@ pub(super) fn convert(hooks: &Hooks, path: String) -> Result<s3s::HttpRequest, A
         }
     }
 
-    if let Some(token) = sigv2::token_in_url(request) {
-        builder = builder.header(sigv2::SESSION_TOKEN, token);
-    }
-
     // `s3s` answers 411 to a stream of unknown length, so a request without a body needs an empty
     // one.
     let has_body =
@@ -70,9 +64,8 @@ pub(super) fn convert(hooks: &Hooks, path: String) -> Result<s3s::HttpRequest, A
         .map_err(|error| api_error!(InvalidRequest, "The request cannot be read: {error}."))
 }
 
-/// Returns the request body as a stream for `s3s`, which buffers each `aws-chunked` frame whole. To
-/// bound that memory, long unsigned frames are split, and the stream fails if `s3s` buffers too
-/// much.
+/// Returns the request body as a stream for `s3s`, which buffers each signed `aws-chunked` frame
+/// whole. To bound that memory, the stream fails if `s3s` buffers too much.
 fn body_stream(hooks: &Hooks) -> StreamingBlob {
     let request = hooks.request();
     let has_unsigned_frames = request.header("authorization").is_some()
@@ -86,12 +79,12 @@ fn body_stream(hooks: &Hooks) -> StreamingBlob {
         .filter_map(|xml| future::ready(xml.map(Ok)));
 
     let hooks = hooks.clone();
-    let chunks = received.chain(request.body.clone()).map(move |chunk| {
+    let chunks = request.body.clone().map(move |chunk| {
         let chunk = chunk.map_err(io::Error::other)?;
         count_buffered(hooks.request(), chunk.len())?;
         io::Result::Ok(reframer.reframe(chunk))
     });
-    StreamingBlob::wrap(SendWrapper::new(chunks))
+    StreamingBlob::wrap(SendWrapper::new(received.chain(chunks)))
 }
 
 /// Adds `bytes` to the amount of the body that `s3s` has buffered, and reserves memory once that

@@ -10,7 +10,6 @@ use futures_util::TryStreamExt as _;
 use gossip_cdn_server::request::note;
 
 use crate::access::Verdict;
-use crate::checksums::fields;
 use crate::errors::code_in;
 use crate::errors::details::{ErrorDetails, ErrorSubject};
 use crate::request::Request;
@@ -40,7 +39,7 @@ pub(super) fn convert(
 
     let mut builder = HttpResponse::build(status);
     for (name, value) in &head.headers {
-        builder.append_header(fields::outgoing_header(name.as_str(), value.as_bytes()));
+        builder.append_header((name.as_str(), value.as_bytes()));
     }
     let media_type = head
         .headers
@@ -70,16 +69,11 @@ pub(super) fn convert(
         };
         ErrorDetails::new(request, subject, &code, &head.headers)
     });
-    builder.body(details.insert_into(&code, &String::from_utf8_lossy(&xml)))
+    builder.body(details.insert_into(&String::from_utf8_lossy(&xml)))
 }
 
-/// Corrects the checksums, the entity tags and the carriage returns in the XML of a successful
-/// response.
-fn corrected_xml(request: &Request, mut xml: Bytes) -> Bytes {
-    if let Some(with_newer_checksums) = fields::outgoing_xml(&xml) {
-        xml = with_newer_checksums.into();
-    }
-
+/// Corrects the entity tags and the carriage returns in the XML of a successful response.
+fn corrected_xml(request: &Request, xml: Bytes) -> Bytes {
     // In the response to GetObjectAttributes, S3 writes the entity tag without quotation marks.
     if request.parameter("attributes").is_some() {
         return String::from_utf8_lossy(&xml)

@@ -1,14 +1,11 @@
-//! Handles the requests that `s3s` 0.14 can verify, but cannot parse as they are. There are two
-//! kinds:
+//! Handles the requests that `s3s` can verify, but cannot parse as they are. An object may have
+//! headers in UTF-8, such as a file name in `Content-Disposition`, as in MinIO. `s3s` accepts only
+//! ASCII.
 //!
-//! 1. An object may have headers in UTF-8, such as a file name in `Content-Disposition`, as in
-//!    MinIO. `s3s` accepts only ASCII.
-//! 2. The list of parts in a CompleteMultipartUpload may have checksums that `s3s` does not know.
-//!
-//! The signature covers these headers and that body. So such a request passes `s3s` twice. The
-//! first pass only verifies the signature of the unchanged request. The second pass runs the access
-//! check and the operation, on a request without the signature and without what `s3s` would refuse.
-//! The operations read that from the original request.
+//! The signature covers these headers. So such a request passes `s3s` twice. The first pass only
+//! verifies the signature of the unchanged request. The second pass runs the access check and the
+//! operation, on a request without the signature and without these headers. The operations read
+//! them from the original request.
 
 use std::sync::Arc;
 
@@ -16,19 +13,10 @@ use gossip_cdn_protocol::model::object::HEADERS;
 use http1::{Extensions, HeaderMap, HeaderValue, Method, Uri};
 use s3s::route::S3Route;
 use s3s::service::S3ServiceBuilder;
-use s3s::{
-    Body, HttpError, HttpRequest, HttpResponse, S3Request, S3Response, S3Result, TrailingHeaders,
-};
+use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3Request, S3Response, S3Result};
 use tokio::sync::Mutex;
 
-/// The body that `s3s` parses in place of a completion's list of parts.
-const NO_PARTS: &str = "<CompleteMultipartUpload></CompleteMultipartUpload>";
-
-/// The extension of a request whose signature the first pass has verified.
-#[derive(Clone)]
-pub(super) struct Verified {
-    pub(super) trailers: Option<TrailingHeaders>,
-}
+use super::verified::Verified;
 
 /// A route that matches every request and only stores it. `s3s` calls a route after it has checked
 /// the signature.
@@ -56,15 +44,7 @@ impl S3Route for FirstPass {
 
 /// Returns whether a request must pass `s3s` twice.
 pub(super) fn are_needed(request: &HttpRequest) -> bool {
-    is_completion(request.method(), request.uri()) || !utf8_headers(request.headers()).is_empty()
-}
-
-/// Returns whether a request is a CompleteMultipartUpload. The access check refuses any other
-/// `POST` with an upload id.
-fn is_completion(method: &Method, uri: &Uri) -> bool {
-    let query = uri.query().unwrap_or_default();
-    method == Method::POST
-        && form_urlencoded::parse(query.as_bytes()).any(|(name, _)| name == "uploadId")
+    !utf8_headers(request.headers()).is_empty()
 }
 
 /// Returns the names of the headers that an object stores, and whose values are UTF-8 but not
@@ -113,42 +93,25 @@ pub(super) async fn handle(
 /// Builds the request that runs the operation, from the one whose signature `s3s` has just
 /// accepted.
 ///
-/// It leaves out what `s3s` cannot parse (a list of parts, and headers in UTF-8), and the
-/// signature, which would no longer match. The extension `Verified` stands in for the signature.
+/// It leaves out what `s3s` cannot parse (headers in UTF-8), and the signature, which would no
+/// longer match.
 fn second_request(accepted: S3Request<Body>) -> Result<HttpRequest, HttpError> {
-    let body = if is_completion(&accepted.method, &accepted.uri) {
-        Body::from(NO_PARTS.to_owned())
-    } else {
-        accepted.input
-    };
     let mut request = http1::Request::builder()
         .method(accepted.method)
-        .uri(without_signature(&accepted.uri))
-        .body(body)
-        .map_err(|error| HttpError::new(error.into()))?;
+        .uri(accepted.uri)
+        .body(accepted.input)
+        .map_err(|error| HttpError::from_std_error(error.into()))?;
 
     let mut headers = accepted.headers;
     for name in utf8_headers(&headers) {
         headers.remove(name);
     }
-    headers.remove("authorization");
     *request.headers_mut() = headers;
+    *request.extensions_mut() = accepted.extensions;
 
     if accepted.credentials.is_some() {
-        request.extensions_mut().insert(Verified {
-            trailers: accepted.trailing_headers,
-        });
+        let trailers = accepted.trailing_headers;
+        Verified { trailers }.replace_signature(&mut request)?;
     }
     Ok(request)
-}
-
-/// Returns the path and the query of a URI, without the signature of a presigned URL.
-fn without_signature(uri: &Uri) -> String {
-    let pairs: Vec<&str> = uri
-        .query()
-        .unwrap_or_default()
-        .split('&')
-        .filter(|pair| !pair.starts_with("X-Amz-Signature=") && !pair.starts_with("Signature="))
-        .collect();
-    format!("{}?{}", uri.path(), pairs.join("&"))
 }

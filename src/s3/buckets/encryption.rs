@@ -87,7 +87,7 @@ pub(crate) async fn get_bucket_encryption(
     };
     let rules = vec![dto::ServerSideEncryptionRule {
         apply_server_side_encryption_by_default: Some(default),
-        bucket_key_enabled: None,
+        ..Default::default()
     }];
     Ok(S3Response::new(dto::GetBucketEncryptionOutput {
         server_side_encryption_configuration: Some(dto::ServerSideEncryptionConfiguration {

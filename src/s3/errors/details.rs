@@ -5,7 +5,6 @@ use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::page::Text;
 use http1::HeaderMap;
 
-use super::WRONG_SIGNATURE;
 use crate::request::Request;
 
 /// What an error is about. That is what the request's URL names, or else the source of a copy.
@@ -77,13 +76,8 @@ impl ErrorDetails {
         }
     }
 
-    /// Inserts the elements into `xml`, which is the document that `s3s` has written for the error
-    /// `code`.
-    pub(crate) fn insert_into(mut self, code: &str, xml: &str) -> String {
-        // `s3s` may report this error without a message.
-        if code == "SignatureDoesNotMatch" && !xml.contains("<Message>") {
-            self.push("Message", Some(WRONG_SIGNATURE));
-        }
+    /// Inserts the elements into `xml`, which is the document that `s3s` has written for the error.
+    pub(crate) fn insert_into(self, xml: &str) -> String {
         // S3 ends the document with the request's id. The errors of `s3s` itself have none.
         let next_tag = if xml.contains("<RequestId>") {
             "<RequestId>"

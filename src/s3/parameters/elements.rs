@@ -8,6 +8,7 @@ use quick_xml::events::Event;
 
 use super::{Parameter, Parameters, Place, unsupported, with_common};
 use crate::errors::{ApiError, api_error};
+use crate::xml::is_forbidden_in_xml;
 
 /// The endings of the names of all elements that hold a number.
 const NUMBER_SUFFIXES: [&str; 8] = [
@@ -47,8 +48,7 @@ pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> 
                 let mut path = String::new();
                 if let Some(parent) = open_paths.last() {
                     check_blank(&text)?;
-                    let name = String::from_utf8_lossy(tag.name().into_inner());
-                    path = child_path(&declared, parent, &name)?;
+                    path = child_path(&declared, parent, tag.name().into_inner())?;
                 }
                 open_paths.push(path);
                 text.clear();
@@ -58,8 +58,8 @@ pub(crate) fn check(xml: &[u8], parameters: Parameters) -> Result<(), ApiError> 
                 check_text(&declared, &path, &text)?;
                 text.clear();
             }
-            Event::Text(bytes) => text.push_str(&String::from_utf8_lossy(&bytes)),
-            Event::GeneralRef(name) => text.extend(["&", &String::from_utf8_lossy(&name), ";"]),
+            Event::Text(piece) => text.push_str(&piece),
+            Event::GeneralRef(name) => text.extend(["&", &name, ";"]),
             Event::CData(_) => {
                 return Err(api_error!(
                     NotImplemented,
@@ -97,6 +97,14 @@ fn child_path(declared: &[&Parameter], parent: &str, name: &str) -> Result<Strin
 /// Checks the text before the end tag of the element at `path`. A declared element must have a
 /// supported value. Any other element only groups its children, so it must have no text.
 fn check_text(declared: &[&Parameter], path: &str, text: &str) -> Result<(), ApiError> {
+    // A response that repeats the text would fail only after the operation has taken effect.
+    if quick_xml::escape::unescape(text).is_ok_and(|text| text.contains(is_forbidden_in_xml)) {
+        return Err(api_error!(
+            MalformedXML,
+            "{path} contains a control character, which XML does not allow."
+        ));
+    }
+
     // `s3s` reads a number up to its first other character, so `1 000` days would be one day.
     let holds_number = NUMBER_SUFFIXES.iter().any(|suffix| path.ends_with(suffix));
     if holds_number && text.trim().parse::<i64>().is_err() {
@@ -174,7 +182,7 @@ mod tests {
         }
     }
 
-    /// `s3s` 0.14.1 reads each of the malformed numbers as 1.
+    /// `s3s` 0.17.0 reads each of the malformed numbers as 1.
     #[test]
     fn a_number_is_read_whole_or_refused() {
         for (days, expected) in [
@@ -192,6 +200,18 @@ mod tests {
                 expected,
                 "{days}"
             );
+        }
+    }
+
+    #[test]
+    fn a_control_character_that_xml_forbids_is_refused() {
+        for (key, expected) in [
+            ("a&#13;\tb", "accepted"),
+            ("a&#1;b", "MalformedXML"),
+            ("a\u{1b}b", "MalformedXML"),
+        ] {
+            let xml = format!("<Delete><Object><Key>{key}</Key></Object></Delete>");
+            assert_eq!(verdict("DeleteObjects", &xml), expected, "{key:?}");
         }
     }
 

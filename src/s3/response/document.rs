@@ -10,11 +10,13 @@
 //!
 //! It also writes the documents about locks, to which `s3s` gives no namespace.
 
+use gossip_cdn_protocol::model::object::checksum::Algorithm;
 use gossip_cdn_service::Error;
 use s3s::dto;
 use s3s::xml::{SerResult, Serializer};
 
 use super::{OperationResult, Substitute};
+use crate::checksums::fields::{Fields, checksums_in};
 
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
 
@@ -67,20 +69,36 @@ macro_rules! delegated {
 }
 
 /// Implements [`Element`] for structures, given their children in order. A field that is `None` is
-/// left out, and a `repeated` one becomes an element for each of its items.
+/// left out, and a `repeated` one becomes an element for each of its items. The word `checksums`
+/// stands for the fields of all algorithms.
 macro_rules! structures {
     ($(
         $type:ident { $($name:ident: $field:ident),* $(,)? }
+        $(checksums { $($later_name:ident: $later_field:ident,)* })?
         $(repeated { $($item:ident: $list:ident,)* })?;
     )*) => {
         $(impl Element for dto::$type {
             fn write_content(&self, writer: &mut Writer<'_>) -> SerResult {
                 $(write_all(stringify!($name), &self.$field, writer)?;)*
+                $(
+                    write_checksums(checksums_in!(self), writer)?;
+                    $(write_all(stringify!($later_name), &self.$later_field, writer)?;)*
+                )?
                 $($(write_all(stringify!($item), self.$list.iter().flatten(), writer)?;)*)?
                 Ok(())
             }
         })*
     };
+}
+
+/// Writes each checksum as an element that is named after its algorithm.
+fn write_checksums(checksums: Fields<&Option<String>>, writer: &mut Writer<'_>) -> SerResult {
+    for (algorithm, checksum) in Algorithm::ALL.into_iter().zip(checksums) {
+        if let Some(checksum) = checksum {
+            checksum.write(&format!("Checksum{}", algorithm.name()), writer)?;
+        }
+    }
+    Ok(())
 }
 
 /// Writes each of `values` as an element with that name.
@@ -235,44 +253,26 @@ structures! {
         LastModified: last_modified,
         ETag: e_tag,
         Size: size,
-        ChecksumCRC32: checksum_crc32,
-        ChecksumCRC32C: checksum_crc32c,
-        ChecksumCRC64NVME: checksum_crc64nvme,
-        ChecksumSHA1: checksum_sha1,
-        ChecksumSHA256: checksum_sha256,
-    };
+    } checksums {};
 
     CopyObjectResult {
         LastModified: last_modified,
         ETag: e_tag,
-        ChecksumCRC32: checksum_crc32,
-        ChecksumCRC32C: checksum_crc32c,
-        ChecksumCRC64NVME: checksum_crc64nvme,
-        ChecksumSHA1: checksum_sha1,
-        ChecksumSHA256: checksum_sha256,
+    } checksums {
         ChecksumType: checksum_type,
     };
 
     CopyPartResult {
         LastModified: last_modified,
         ETag: e_tag,
-        ChecksumCRC32: checksum_crc32,
-        ChecksumCRC32C: checksum_crc32c,
-        ChecksumCRC64NVME: checksum_crc64nvme,
-        ChecksumSHA1: checksum_sha1,
-        ChecksumSHA256: checksum_sha256,
-    };
+    } checksums {};
 
     CompleteMultipartUploadOutput {
         Location: location,
         Bucket: bucket,
         Key: key,
         ETag: e_tag,
-        ChecksumCRC32: checksum_crc32,
-        ChecksumCRC32C: checksum_crc32c,
-        ChecksumCRC64NVME: checksum_crc64nvme,
-        ChecksumSHA1: checksum_sha1,
-        ChecksumSHA256: checksum_sha256,
+    } checksums {
         ChecksumType: checksum_type,
     };
 
@@ -284,12 +284,7 @@ structures! {
         ObjectSize: object_size,
     };
 
-    Checksum {
-        ChecksumCRC32: checksum_crc32,
-        ChecksumCRC32C: checksum_crc32c,
-        ChecksumCRC64NVME: checksum_crc64nvme,
-        ChecksumSHA1: checksum_sha1,
-        ChecksumSHA256: checksum_sha256,
+    Checksum {} checksums {
         ChecksumType: checksum_type,
     };
 
@@ -306,12 +301,7 @@ structures! {
     ObjectPart {
         PartNumber: part_number,
         Size: size,
-        ChecksumCRC32: checksum_crc32,
-        ChecksumCRC32C: checksum_crc32c,
-        ChecksumCRC64NVME: checksum_crc64nvme,
-        ChecksumSHA1: checksum_sha1,
-        ChecksumSHA256: checksum_sha256,
-    };
+    } checksums {};
 }
 
 impl Element for dto::Timestamp {

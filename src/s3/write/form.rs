@@ -1,8 +1,8 @@
 //! Implements PostObject: an upload from an HTML form, which a signed policy authorizes.
 //!
-//! `s3s` would hold the whole file in memory, and refuse a form that was signed more than 15
-//! minutes ago. So this module reads the form itself. Its fields then take the place of the
-//! request's headers, and the file is stored like the body of a PutObject.
+//! `s3s` may hold the whole file in memory, and refuses a form that was signed more than 15 minutes
+//! ago. So this module reads the form itself. Its fields then take the place of the request's
+//! headers, and the file is stored like the body of a PutObject.
 //!
 //! 1. The signature and the policy are checked before the first byte of the file is read.
 //! 2. The policy must name the bucket, and cover every field.

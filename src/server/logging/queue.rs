@@ -76,7 +76,7 @@ impl Counts {
     fn try_add_waiting(&self, limit: usize) -> bool {
         let increment = |waiting| (waiting < limit).then_some(waiting + 1);
         self.waiting
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, increment)
             .is_ok()
     }
 }

@@ -19,13 +19,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gossip_cdn_platform::address::is_private;
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_protocol::model::grant::ledger::{Ledger, LedgerEntry};
 use gossip_cdn_protocol::model::grant::{Invalid, IssuedKey, KeyId, Secret, is_chosen_id};
 use gossip_cdn_server::passwords::Passwords;
 use gossip_cdn_server::request::Sender;
 use prometheus_client::metrics::counter::Counter;
-use quick_cache::sync::Cache;
 
 use super::leaks::LeakGuard;
 use super::links::LinkUploads;

@@ -12,10 +12,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_protocol::{BlobId, ContentHash};
 use gossip_cdn_schema::time::parse_rfc3339;
-use quick_cache::sync::Cache;
 use tokio::time::timeout;
 
 use super::exif::Exif;

@@ -8,13 +8,12 @@ use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use gossip_cdn_platform::memory_cache::{self, Cache, Weighter};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::store::Missing;
 use gossip_cdn_protocol::{BlobId, ContentHash, StoreError};
 use gossip_cdn_schema::site::{Index, MAX_INDEX, RULE_FILES, Release, Rules, Series, SiteHead};
 use gossip_cdn_store::{BlockGuard, Store};
-use quick_cache::Weighter;
-use quick_cache::sync::Cache;
 
 use crate::auth::Resource;
 use crate::buckets::Bucket;
@@ -67,17 +66,7 @@ impl<T> Weighter<ContentHash, (T, u64)> for BySize {
 
 /// Creates an empty cache. It has a single shard, because a large entry must fit into its shard.
 fn new_cache<T>() -> Parsed<T> {
-    let options = quick_cache::OptionsBuilder::new()
-        .shards(1)
-        .estimated_items_capacity(64)
-        .weight_capacity(MAX_PARSED)
-        .build();
-    Cache::with_options(
-        options.expect("the options are constant and valid"),
-        BySize,
-        Default::default(),
-        Default::default(),
-    )
+    memory_cache::with_shards(1, 64, MAX_PARSED, BySize)
 }
 
 impl ParsedObjects {

@@ -9,9 +9,8 @@
 //! 2. Memory is bounded. A group whose checksum was forgotten is verified against its hash again.
 
 use crc_fast::crc32_iscsi;
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_protocol::ContentHash;
-use quick_cache::sync::Cache;
 
 use super::tree::GROUP;
 

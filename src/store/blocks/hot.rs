@@ -11,10 +11,8 @@
 //!    reader waits for the disk to fill this cache.
 
 use bytes::Bytes;
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache, Weighter};
 use gossip_cdn_protocol::ContentHash;
-use quick_cache::Weighter;
-use quick_cache::sync::Cache;
 
 use super::tree::TREELESS_MAX;
 use crate::INLINE_MAX;

@@ -26,7 +26,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::disks::crc;
 
@@ -85,7 +85,7 @@ impl<B: StorageBackend> Checked<B> {
     }
 
     /// Declares the present bytes of a page to be right, by giving the page a new checksum.
-    pub(super) fn accept(&self, page: u64) -> io::Result<()> {
+    pub(super) fn accept(&self, page: u64) -> Result<(), BackendError> {
         if page == 0 {
             // The first page has only the header, which is written together with its checksum.
             let mut header = [0; HEADER];
@@ -100,7 +100,7 @@ impl<B: StorageBackend> Checked<B> {
     }
 
     /// Reads and verifies the header, and copies its beginning into `out`.
-    fn read_header(&self, out: &mut [u8]) -> io::Result<()> {
+    fn read_header(&self, out: &mut [u8]) -> Result<(), BackendError> {
         let mut stored = [0; HEADER + SUM];
         self.data.read(0, &mut stored)?;
         let (header, sum) = stored.split_at_mut(HEADER);
@@ -111,7 +111,7 @@ impl<B: StorageBackend> Checked<B> {
 
     /// Verifies the pages of `node`, which was read at `offset`, against `sums`. Corrects flipped
     /// bits both in `node` and on the disk, and reports other damage to the observer.
-    fn verify(&self, offset: u64, node: &mut [u8], sums: &[u8]) -> io::Result<()> {
+    fn verify(&self, offset: u64, node: &mut [u8], sums: &[u8]) -> Result<(), BackendError> {
         let first_page = offset / PAGE as u64;
         let (sums, _) = sums.as_chunks::<SUM>();
         let mut mismatches = Vec::new();
@@ -135,12 +135,12 @@ impl<B: StorageBackend> Checked<B> {
 }
 
 impl<B: StorageBackend> StorageBackend for Checked<B> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.data.len()
     }
 
     /// Reads the header or whole pages, and verifies them.
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if offset == 0 {
             return self.read_header(out);
         }
@@ -150,18 +150,18 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
         self.verify(offset, out, &sums)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.sums.set_len(sums_length(len))?;
         self.data.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.sums.sync_data()?;
         self.data.sync_data()
     }
 
     /// Writes the header or whole pages, with their checksums.
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let is_header = offset == 0 && data.len() == HEADER;
         if is_header {
             return self.data.write(0, &[data, &checksum(data)].concat());
@@ -174,7 +174,7 @@ impl<B: StorageBackend> StorageBackend for Checked<B> {
         self.sums.write(sums_length(offset), &sums)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.data.close().and(self.sums.close())
     }
 }

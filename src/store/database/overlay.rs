@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 use gossip_cdn_platform::file::{Access, before_access};
 use parking_lot::{Mutex, RwLock};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 /// A file that is only read, with a layer of writes in memory above it.
 #[derive(Debug)]
@@ -68,14 +68,14 @@ impl Overlay {
 }
 
 impl StorageBackend for Overlay {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.above.lock().length)
     }
 
     /// Reads the file, and then applies the writes in memory to the result, the oldest first.
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         if offset + out.len() as u64 > self.above.lock().length {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(BackendError::Io(io::ErrorKind::UnexpectedEof.into()));
         }
         self.read_below(offset, out)?;
         for (write_offset, written) in &self.above.lock().writes {
@@ -84,21 +84,21 @@ impl StorageBackend for Overlay {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.above.lock().length = len;
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.above.lock().writes.push((offset, data.to_vec()));
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         *self.below.write() = None;
         Ok(())
     }

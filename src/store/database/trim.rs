@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use gossip_cdn_platform::file;
 use gossip_cdn_protocol::StoreError;
-use parking_lot::Mutex;
-use redb::{Builder, Error, StorageBackend};
+use parking_lot::{Mutex, MutexGuard};
+use redb::{BackendError, Builder, Error, StorageBackend};
 use tokio::time::{Instant, sleep};
 
 use super::overlay::Overlay;
@@ -113,6 +113,8 @@ impl Marks {
         for range in byte_ranges(unmarked) {
             punch_hole(file, range.start, range.end - range.start)?;
         }
+        // Otherwise the next sweep could take the lock again before a waiting checkpoint wakes up.
+        MutexGuard::unlock_fair(marks);
         Ok(())
     }
 }
@@ -155,29 +157,29 @@ struct Marking {
 }
 
 impl StorageBackend for Marking {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.overlay.len()
     }
 
     /// Marks the pages, and reads them. Fails if the trim was cancelled.
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let is_trim_running = self.marks.mark(offset, out.len());
         if !is_trim_running {
-            return Err(cancelled());
+            return Err(cancelled().into());
         }
         self.read.mark(offset, out.len());
         self.overlay.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.overlay.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.overlay.write(offset, data)
     }
 }

@@ -19,11 +19,10 @@ use bao_tree::io::outboard::PostOrderOutboard;
 use bao_tree::io::sync::{ReadAt, Size, encode_ranges};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use gossip_cdn_platform::memory_cache;
+use gossip_cdn_platform::memory_cache::{self, Cache};
 use gossip_cdn_platform::threads::spawn_blocking;
 use gossip_cdn_protocol::model::layout::code::Piece;
 use gossip_cdn_protocol::{Block, ContentHash};
-use quick_cache::sync::Cache;
 use redb::Error;
 
 use crate::blocks::medium::Excerpt;

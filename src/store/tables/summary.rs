@@ -12,7 +12,7 @@
 
 use gossip_cdn_protocol::model::item::sketch::{Cell, MAX_CELLS, Sketch, SketchHasher};
 use gossip_cdn_protocol::model::summary::{PARTITIONS, Root, Summary};
-use redb::{Error, ReadableTableMetadata as _, WriteTransaction};
+use redb::{Error, ReadableTable as _, ReadableTableMetadata as _, WriteTransaction};
 
 use super::encoding::RowReader;
 use super::rows::item;

@@ -312,7 +312,7 @@ impl Committer {
             |freed: u64| Some((freed + outcome.removed_bytes).saturating_sub(outcome.inline_added));
         shared
             .freed
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, update)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, update)
             .ok();
     }
 

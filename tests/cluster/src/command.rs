@@ -23,21 +23,13 @@ pub fn node_binary() -> &'static Path {
     &PATH
 }
 
+/// Finds the binary in the folder of this program's profile. Cargo puts a test somewhere below it.
 fn find_binary() -> PathBuf {
     let own = std::env::current_exe().unwrap();
-    let folder = own.parent().unwrap();
-    let folder = if folder.ends_with("deps") {
-        folder.parent().unwrap()
-    } else {
-        folder
-    };
-    let path = folder.join("gossip-cdn");
-    assert!(
-        path.exists(),
-        "{} is not built: build the package gossip-cdn in the same profile",
-        path.display()
-    );
-    path
+    own.ancestors()
+        .map(|folder| folder.join("gossip-cdn"))
+        .find(|path| path.is_file())
+        .expect("the package gossip-cdn must be built in the same profile as this program")
 }
 
 /// The command that runs the binary, without arguments. See [`isolate`].

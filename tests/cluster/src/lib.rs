@@ -10,7 +10,6 @@
 //! folder for tests, which Cargo puts in `deps`. Cargo builds it automatically only for the node's
 //! own tests. Otherwise, build it first, for example with `cargo build --workspace`.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]
 
 mod command;

@@ -4,7 +4,6 @@
 //! [`differences`] compares the responses of a node, nginx and Apache httpd. [`resuming`] resumes
 //! interrupted downloads with curl, wget and aria2. [`proxied`] runs a node behind nginx.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(
     clippy::disallowed_methods,
     reason = "other servers and clients are processes, and waiting needs a clock"

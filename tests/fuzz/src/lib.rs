@@ -11,7 +11,6 @@
 //! 4. A request depends only on the seed and its number, so a run can be repeated with any number
 //!    of threads.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "a signature needs the time")]
 
 mod connection;

@@ -1,8 +1,6 @@
 //! Runs the access fuzzer for longer than the test suite does. The exit code is 1 if it finds a
 //! leak, or a request that costs too much.
 
-#![expect(clippy::print_stdout, reason = "the result is this program's output")]
-
 use std::process::ExitCode;
 use std::time::Duration;
 

@@ -3,8 +3,6 @@
 //! The node runs in this process, in virtual time, so the allocator's counts are the same in each
 //! run.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
-
 use std::alloc::System;
 use std::io::Write as _;
 use std::sync::{Mutex, PoisonError};

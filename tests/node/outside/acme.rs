@@ -207,10 +207,6 @@ fn doctor_misses_a_certificate(node: &Server) -> Option<String> {
 }
 
 impl Drop for Authority {
-    #[expect(
-        clippy::print_stderr,
-        reason = "a test that fails shows the log of the authority"
-    )]
     fn drop(&mut self) {
         self.stop();
         eprintln!(

@@ -49,7 +49,12 @@ pub(super) fn files(dir: &Path) -> BTreeMap<PathBuf, u64> {
         .map(Result::unwrap)
         .filter(|entry| entry.file_type().is_file());
     entries
-        .map(|entry| (entry.path().to_owned(), entry.metadata().unwrap().ino()))
+        .map(|entry| {
+            (
+                entry.path().to_owned(),
+                entry.path().metadata().unwrap().ino(),
+            )
+        })
         .collect()
 }
 
@@ -273,6 +278,7 @@ fn a_backup_is_private_and_no_command_writes_into_the_wrong_folder() {
     assert!(
         walkdir::WalkDir::new(&dir).into_iter().all(|entry| entry
             .unwrap()
+            .path()
             .metadata()
             .unwrap()
             .mode()

@@ -11,7 +11,6 @@
     unreachable_pub,
     reason = "the browser is a room of its own; what it offers is public there"
 )]
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(clippy::disallowed_methods, reason = "waiting needs a clock")]
 
 mod access;

@@ -119,10 +119,6 @@ fn until(browser: &Browser, act: &str, holds: &str) -> f64 {
     browser.js_later(&script).as_f64().unwrap()
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "it is what the test is run for by hand"
-)]
 fn said(what: &str, mut took: Vec<f64>) {
     took.sort_by(f64::total_cmp);
     let middle = took[took.len() / 2];

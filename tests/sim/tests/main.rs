@@ -5,11 +5,7 @@
 
 #![cfg_attr(
     not(feature = "long"),
-    expect(
-        dead_code,
-        clippy::unwrap_used,
-        reason = "the long scenarios are compiled, but not run"
-    )
+    expect(dead_code, reason = "the long scenarios are compiled, but not run")
 )]
 
 mod base;

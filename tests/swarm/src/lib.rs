@@ -18,8 +18,6 @@
 //! The same seed gives the same history. So all randomness comes from the seed, and nothing depends
 //! on the order of a hash map or of a folder's entries.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
-
 mod actor;
 mod body;
 mod clients;

@@ -1,7 +1,5 @@
 //! Runs seeds of the swarm of whole nodes. `tests/README.md` says how to use it.
 
-#![expect(clippy::print_stdout, reason = "this is a command line")]
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(
     clippy::disallowed_methods,
     reason = "it reports the real time of each seed"

@@ -13,7 +13,6 @@
 //! Outside a world, [`net`], [`thread`] and [`time`] do what the standard library does, so the same
 //! code serves tests with real processes.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(
     clippy::disallowed_methods,
     reason = "this crate stands in for the operating system"

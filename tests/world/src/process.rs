@@ -155,10 +155,6 @@ pub(crate) struct Printer {
 }
 
 impl Write for Printer {
-    #[expect(
-        clippy::print_stderr,
-        reason = "the test shows what this macro prints only if it fails"
-    )]
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let process = &self.process;
         let mut progress = process.progress.lock();
