@@ -203,6 +203,8 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -211,10 +213,7 @@ mod tests {
         drop(Disk::open(dir.path(), "a", [1; 32]).unwrap());
         let (disk, found) = Disk::open(dir.path(), "a", [2; 32]).unwrap();
         assert_eq!(found.key, [1; 32]);
-        assert!(matches!(
-            Disk::open(dir.path(), "a", [3; 32]),
-            Err(OpenError::Locked)
-        ));
+        assert_matches!(Disk::open(dir.path(), "a", [3; 32]), Err(OpenError::Locked));
         assert_eq!(found.founder, None);
         let founder = Some(NodeId::from_public_key(&[1; 32]));
         disk.write(&UnsavedChanges {
@@ -227,9 +226,7 @@ mod tests {
             Disk::open(dir.path(), "a", [2; 32]).unwrap().1.founder,
             founder
         );
-        assert!(
-            matches!(Disk::open(dir.path(), "b", [3; 32]), Err(OpenError::OtherCluster(found)) if found == "a")
-        );
+        assert_matches!(Disk::open(dir.path(), "b", [3; 32]), Err(OpenError::OtherCluster(found)) if found == "a");
     }
 
     #[test]
@@ -259,9 +256,9 @@ mod tests {
             "not a database, but long enough to be looked at",
         )
         .unwrap();
-        assert!(matches!(
+        assert_matches!(
             Disk::open(dir.path(), "a", [1; 32]),
             Err(OpenError::Broken(_))
-        ));
+        );
     }
 }

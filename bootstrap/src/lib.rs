@@ -243,6 +243,8 @@ fn api_description() -> OpenApi {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[actix_web::test]
@@ -255,14 +257,14 @@ mod tests {
             ))
             .await
             .unwrap();
-            assert!(matches!(
+            assert_matches!(
                 start(Config::new(
                     SocketAddr::from(([127, 0, 0, 1], 0)),
                     dir.path()
                 ))
                 .await,
                 Err(StartError::Registry(_, OpenError::Locked))
-            ));
+            );
             running.stop().await;
         }
     }

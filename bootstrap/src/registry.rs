@@ -454,6 +454,8 @@ fn remember_exchanges(exchanges: &mut BTreeMap<NodeId, Now>, now: Now, peers: BT
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use gossip_cdn_protocol::PublicKey;
     use gossip_cdn_protocol::model::summary::Root;
     use uuid::Uuid;
@@ -684,12 +686,12 @@ mod tests {
             "{death:?}"
         );
         assert_eq!(registry.join(at(22), claim(&node)), JoinOutcome::Changed);
-        assert!(matches!(
+        assert_matches!(
             &saved(&mut registry)[..],
             [(_, Some(SavedMember { dead: false, .. }))]
-        ));
+        );
         registry.expire(at(22 + 24 * 3600).instant);
-        assert!(matches!(&saved(&mut registry)[..], [(_, None)]));
+        assert_matches!(&saved(&mut registry)[..], [(_, None)]);
         assert_eq!(saved(&mut registry).len(), 0);
     }
 

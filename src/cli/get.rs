@@ -408,6 +408,8 @@ fn shorten(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ID: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
@@ -433,14 +435,11 @@ mod tests {
     fn several_blobs_need_a_folder() {
         let folder = tempfile::tempdir().unwrap();
         assert!(resolve_output(Some(folder.path().into()), 2).is_ok());
-        assert!(matches!(
-            resolve_output(None, 2),
-            Err(CommandError::Usage(_))
-        ));
-        assert!(matches!(
+        assert_matches!(resolve_output(None, 2), Err(CommandError::Usage(_)));
+        assert_matches!(
             resolve_output(Some(folder.path().join("new")), 2),
             Err(CommandError::Usage(_))
-        ));
+        );
         assert!(
             resolve_output(Some(folder.path().join("new/")), 2).is_ok()
                 && folder.path().join("new").is_dir()

@@ -606,6 +606,8 @@ pub(crate) fn retry_delay(response: &ClientResponse) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -658,6 +660,6 @@ mod tests {
             .parse::<CallerResponse>(b"<html>")
             .unwrap_err();
         assert!(error.to_string().contains("is it a Gossip CDN node?"));
-        assert!(matches!(error, Error::Failed(_)));
+        assert_matches!(error, Error::Failed(_));
     }
 }

@@ -306,6 +306,8 @@ pub fn holds(path: &Path, wanted: &WantedBlob) -> Result<bool, Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const ID: &str = "67e55044-10b1-426f-9247-bb680e5fe0c8";
@@ -348,9 +350,9 @@ mod tests {
             ),
             "a tombstone has no bytes"
         );
-        assert!(matches!(
+        assert_matches!(
             WantedBlob::from_listing(&link(3), listing()),
             Err(Error::NotFound(_))
-        ));
+        );
     }
 }

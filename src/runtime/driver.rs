@@ -452,6 +452,7 @@ async fn wait_for_store_error(degradation: &mut watch::Receiver<Option<Degraded>
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::task::{Context, Wake, Waker};
 
     use gossip_cdn_platform::threads::spawn_dedicated;
@@ -677,10 +678,7 @@ mod tests {
         let first = driver.messages.try_recv().unwrap();
         driver.on_messages(first);
         drop(driver);
-        assert!(matches!(waiting.await, Err(SayError::Store(_))));
-        assert!(matches!(
-            handle.say(message()).await,
-            Err(SayError::Store(_))
-        ));
+        assert_matches!(waiting.await, Err(SayError::Store(_)));
+        assert_matches!(handle.say(message()).await, Err(SayError::Store(_)));
     }
 }

@@ -117,6 +117,8 @@ fn parse_number(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -226,7 +228,7 @@ mod tests {
                 .join(",")
         };
         let selection = select(&format!("bytes={}", list(16)), 100);
-        assert!(matches!(selection, Selection::Parts(parts) if parts.len() == 16));
+        assert_matches!(selection, Selection::Parts(parts) if parts.len() == 16);
         assert_eq!(
             select(&format!("bytes={}", list(17)), 100),
             Selection::Whole

@@ -225,6 +225,7 @@ fn look_up(view: &View, hash: ContentHash) -> Result<Option<BlockPlace>, Error> 
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::fs::File;
 
     use std::os::unix::fs::FileExt;
@@ -431,10 +432,7 @@ mod tests {
             );
         }
         for (start, length) in [(0, 0), (0, bytes.len() + 1), (u64::MAX, 1)] {
-            assert!(matches!(
-                first.read(start, length).await,
-                Err(ReadError::Local(_))
-            ));
+            assert_matches!(first.read(start, length).await, Err(ReadError::Local(_)));
         }
         assert_eq!(first.read(0, bytes.len()).await.unwrap(), bytes);
     }
@@ -464,10 +462,10 @@ mod tests {
                 6 * GROUP as u64,
             );
             assert_eq!(file.read_if_cached(6 * GROUP as u64 + 9, 1), None);
-            assert!(matches!(
+            assert_matches!(
                 file.read(6 * GROUP as u64 + 9, 1).await,
                 Err(ReadError::Damaged)
-            ));
+            );
             assert_missing(&fixture, hash).await;
         }
     }
@@ -490,10 +488,10 @@ mod tests {
         let (fixture, hash) = restarted(&bytes, spoil).await;
         let first = file_reader(&fixture, hash);
         assert_eq!(first.read(0, 5 * GROUP).await.unwrap(), bytes[..5 * GROUP]);
-        assert!(matches!(
+        assert_matches!(
             first.read(4 * GROUP as u64, 2 * GROUP).await,
             Err(ReadError::Damaged)
-        ));
+        );
         assert_missing(&fixture, hash).await;
         // The block is still missing after a restart, and still has its file.
         let fixture = fixture.reopened();
@@ -610,10 +608,10 @@ mod tests {
                 flip(&fixture.store.shared.folder.disk.block(hash), offset)
             })
             .await;
-            assert!(matches!(
+            assert_matches!(
                 file_reader(&fixture, hash).read(5 * GROUP as u64, 1).await,
                 Err(ReadError::Damaged)
-            ));
+            );
             assert_missing(&fixture, hash).await;
         }
     }
@@ -676,7 +674,7 @@ mod tests {
         // A client uploads the same bytes before the damage is found. The damage concerns the old
         // file.
         let stored = fixture.upload(&bytes).await;
-        assert!(matches!(first.read(0, 1).await, Err(ReadError::Damaged)));
+        assert_matches!(first.read(0, 1).await, Err(ReadError::Damaged));
         fixture.drain().await;
         assert!(fixture.bytes(hash).as_ref() == Some(&bytes) && fixture.store.usage().damaged == 0);
         drop(stored);
@@ -686,10 +684,10 @@ mod tests {
         })
         .await;
         let guard = super::super::BlockGuard::new(&fixture.store.shared, hash);
-        assert!(matches!(
+        assert_matches!(
             file_reader(&fixture, hash).read(0, 1).await,
             Err(ReadError::Damaged)
-        ));
+        );
         assert_missing(&fixture, hash).await;
         assert_eq!(fixture.files("blocks").len(), 1);
         drop(fixture.upload(&bytes).await);

@@ -430,6 +430,8 @@ impl RangeRequest {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use gossip_cdn_protocol::{Content, Record, Store as _};
     use proptest::prelude::*;
 
@@ -518,12 +520,12 @@ mod tests {
         let first = begin(&node, hash, LARGE);
         let short = encoded(&holder, hash, 0..MAX_REQUEST);
         assert_eq!(part(&first).range(), 0..MAX_REQUEST);
-        assert!(matches!(
+        assert_matches!(
             part(&first)
                 .receive(at_once(&short[..short.len() / 2]))
                 .await,
             Err(ReceiveError::Ended)
-        ));
+        );
         let here = first.received();
         drop(first);
         assert_eq!(
@@ -587,17 +589,17 @@ mod tests {
         let mut bad = good.clone();
         bad[fifth + 70] ^= 1;
         let incoming = begin(&node, hash, SIZE);
-        assert!(matches!(
+        assert_matches!(
             part(&incoming).receive(at_once(&bad)).await,
             Err(ReceiveError::WrongBytes)
-        ));
+        );
         assert_eq!(incoming.received(), 5 * GROUP);
-        assert!(matches!(
+        assert_matches!(
             part(&incoming)
                 .receive(at_once(&self::bytes(SIZE, 9)))
                 .await,
             Err(ReceiveError::WrongBytes)
-        ));
+        );
         let rest = part(&incoming);
         assert_eq!(rest.range(), 5 * GROUP..SIZE);
         rest.receive(at_once(&encoded(&holder, hash, rest.range())))
@@ -631,10 +633,10 @@ mod tests {
                 "{size}"
             );
         }
-        assert!(matches!(
+        assert_matches!(
             begin(&node, hash, 0).finish().await,
             Err(PutError::Incomplete)
-        ));
+        );
         assert!(!node.store.holds(hash).unwrap());
         let incoming = begin(&node, hash, SIZE);
         assert!(
@@ -676,7 +678,7 @@ mod tests {
         let chunks = at_once(&sent).chain(futures_util::stream::pending());
         let request = part(&incoming);
         let result = request.receive(chunks).await;
-        assert!(matches!(result, Err(ReceiveError::WrongBytes)));
+        assert_matches!(result, Err(ReceiveError::WrongBytes));
         assert_eq!(incoming.received(), 8 * GROUP);
     }
 
@@ -868,8 +870,8 @@ mod tests {
             .unwrap_err();
         drop(reader);
         incoming.until_over().await;
-        assert!(matches!(incoming.next(), Next::Over));
-        assert!(matches!(incoming.finish().await, Err(PutError::Incomplete)));
+        assert_matches!(incoming.next(), Next::Over);
+        assert_matches!(incoming.finish().await, Err(PutError::Incomplete));
         assert!(node.files("tmp").is_empty());
     }
 

@@ -873,6 +873,8 @@ fn store_error(error: Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use gossip_cdn_protocol::model::item::{KeyHash, first_key, next_key};
     use gossip_cdn_protocol::{Content, MemberState, PublicKey, Store as _};
 
@@ -981,9 +983,7 @@ mod tests {
         let refused = store
             .put_verified(ContentHash::of(b"right"), Bytes::from_static(b"right"))
             .await;
-        assert!(
-            matches!(refused, Err(PutError::Local(error)) if error.kind() == io::ErrorKind::StorageFull)
-        );
+        assert_matches!(refused, Err(PutError::Local(error)) if error.kind() == io::ErrorKind::StorageFull);
         store.close();
         writer.join().unwrap().unwrap();
     }
@@ -994,21 +994,21 @@ mod tests {
         let record = write(&Record::default(), 1, 5, content(b"right", None));
         fixture.persist(&[(blob(1), &record)]).await;
         let hash = ContentHash::of(b"right");
-        assert!(matches!(
+        assert_matches!(
             fixture
                 .store
                 .put_verified(hash, Bytes::from_static(b"wrong"))
                 .await,
             Err(PutError::WrongBytes)
-        ));
+        );
         let large = noise(INLINE_MAX + 1, 1);
-        assert!(matches!(
+        assert_matches!(
             fixture
                 .store
                 .put_verified(ContentHash::of(&large), large.into())
                 .await,
             Err(PutError::TooLarge)
-        ));
+        );
         assert!(!fixture.store.holds(hash).unwrap());
         fixture
             .store

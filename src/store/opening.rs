@@ -802,6 +802,7 @@ fn sweep_at_start(shared: &Shared) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::collections::BTreeMap;
     use std::path::PathBuf;
 
@@ -828,10 +829,7 @@ mod tests {
     #[test]
     fn the_folder_is_locked_against_a_second_store() {
         let fixture = Fixture::new();
-        assert!(matches!(
-            refused(fixture.dir(), options()),
-            OpenError::Locked { .. }
-        ));
+        assert_matches!(refused(fixture.dir(), options()), OpenError::Locked { .. });
     }
 
     #[test]
@@ -1061,10 +1059,7 @@ mod tests {
         std::fs::remove_file(dir.path().join("store.redb")).unwrap();
         let block = dir.path().join("blocks").join("ab").join("ab".repeat(32));
         std::fs::write(&block, "bytes").unwrap();
-        assert!(matches!(
-            refused(dir.path(), options()),
-            OpenError::Database { .. }
-        ));
+        assert_matches!(refused(dir.path(), options()), OpenError::Database { .. });
         assert!(block.exists());
     }
 

@@ -159,6 +159,7 @@ impl Drop for Writer {
 
 #[cfg(test)]
 mod tests {
+
     use futures_util::FutureExt as _;
     use gossip_cdn_protocol::log::disk::{Founding, LogChange, LogStore as _};
     use gossip_cdn_protocol::log::message::{Body, Channel, Frontier, Message, MessageId};

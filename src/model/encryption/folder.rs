@@ -71,6 +71,8 @@ impl FolderKeys {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn keys(secrets: &[u8]) -> FolderKeys {
@@ -86,7 +88,7 @@ mod tests {
         assert_eq!(keys(&[1]).decrypt("b", &stored), Err(KeyError::Mismatch));
         for others in [keys(&[]), keys(&[2])] {
             let error = others.decrypt("a", &stored);
-            assert!(matches!(error, Err(KeyError::Missing(_))));
+            assert_matches!(error, Err(KeyError::Missing(_)));
         }
         let data_key = DataKey::of_owner(&[1; 32].into());
         assert!(!keys(&[1]).contains(data_key.id()));

@@ -361,6 +361,8 @@ fn text_of_keyed_tag(keyed: ContentHash) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::super::block::tests::encrypt;
     use super::super::keys::tests::keyring;
     use super::*;
@@ -414,7 +416,7 @@ mod tests {
         };
         assert_eq!(decrypted, Ok(expected));
         let outdated = keyring(&[3]).decrypt_payload(guid("a"), &payload);
-        assert!(matches!(outdated, Err(KeyError::Missing(_))));
+        assert_matches!(outdated, Err(KeyError::Missing(_)));
     }
 
     #[test]

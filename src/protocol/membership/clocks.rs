@@ -283,6 +283,8 @@ fn agreed_time(mut clocks: Vec<WallTime>, majority: usize) -> Option<WallTime> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::model::object::lock::DAY;
     use crate::model::time::Doubt;
@@ -371,15 +373,15 @@ mod tests {
             NetworkTime::Unknown
         );
         clocks.on_reading(id(1), at(MEASURING.as_secs(), 0).wall);
-        assert!(matches!(
+        assert_matches!(
             time_at(&mut clocks, at(MAX_AGE.as_secs(), 0), 3),
             NetworkTime::Agreed(_)
-        ));
+        );
         assert!(clocks.try_ask(id(1)));
-        assert!(matches!(
+        assert_matches!(
             time_at(&mut clocks, at(2 * MAX_AGE.as_secs(), 0), 3),
             NetworkTime::Measuring(_)
-        ));
+        );
     }
 
     /// Node 0 after a crash, with the memory that it has stored.

@@ -81,6 +81,8 @@ impl Heartbeat {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -156,30 +158,30 @@ mod tests {
             )
             .expect_err("refused")
         };
-        assert!(matches!(
+        assert_matches!(
             refused(|heartbeat| heartbeat.cluster = "d".into()),
             HeartbeatError::Foreign
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             refused(|heartbeat| heartbeat.version += 2),
             HeartbeatError::Foreign
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             refused(|heartbeat| heartbeat.key = PublicKey([2; 32])),
             HeartbeatError::InvalidClaim(MemberError::KeyMismatch)
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             refused(|heartbeat| heartbeat.address = "x".into()),
             HeartbeatError::InvalidClaim(MemberError::InvalidAddress)
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             refused(|heartbeat| heartbeat.incarnation = u64::MAX),
             HeartbeatError::InvalidClaim(MemberError::InvalidIncarnation(_))
-        ));
-        assert!(matches!(
+        );
+        assert_matches!(
             Heartbeat::read(&[b' '; MAX_DATAGRAM + 1], "c", horizon()),
             Err(HeartbeatError::TooLong(_))
-        ));
+        );
     }
 
     proptest! {

@@ -352,6 +352,8 @@ fn letters_of(name: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn remarks(text: &str) -> Vec<Remark> {
@@ -497,14 +499,14 @@ mod tests {
                 "{text}"
             );
         }
-        assert!(matches!(
+        assert_matches!(
             remarks("/\n Netlify-Vary: query")[..],
             [Remark {
                 line: 2,
                 is_error: false,
                 ..
             }]
-        ));
+        );
     }
 
     #[test]

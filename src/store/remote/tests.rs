@@ -1,3 +1,4 @@
+use std::assert_matches;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use gossip_cdn_protocol::model::layout::code::Piece;
@@ -346,9 +347,7 @@ async fn both_queues_outlive_a_crash() {
         .round(&mut None)
         .await
         .unwrap();
-    assert!(
-        matches!(&scene.remote.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string()))
-    );
+    assert_matches!(&scene.remote.names()[..], [name] if name.starts_with(&ContentHash::of(&other).to_string()));
     let usage = after.store.usage().remote.unwrap();
     assert_eq!(
         (

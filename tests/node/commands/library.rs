@@ -1,5 +1,7 @@
 //! Tests the client library against real nodes.
 
+use std::assert_matches;
+
 use futures_util::TryStreamExt as _;
 use gossip_cdn_client::{Client, Content, Error, Order};
 use gossip_cdn_cluster::{Network, Node, ROOT, noise};
@@ -60,10 +62,7 @@ async fn blobs_objects_and_messages_are_written_listed_and_followed() {
     );
     for id in [blob.id, object.id] {
         client.delete(id).await.unwrap();
-        assert!(matches!(
-            client.get(id, &path, &[]).await,
-            Err(Error::NotFound(_))
-        ));
+        assert_matches!(client.get(id, &path, &[]).await, Err(Error::NotFound(_)));
     }
     let id = client.send_message("hello", Order::Total).await.unwrap();
     assert_eq!(
@@ -93,14 +92,11 @@ async fn an_object_in_memory_is_stored_found_and_read_at_a_locked_node_when_the_
         .await
         .unwrap();
     let id = member.find_object("files", "a?b").await.unwrap();
-    assert!(matches!(
+    assert_matches!(
         member.find_object("files", "a").await,
         Err(Error::NotFound(_))
-    ));
-    assert!(matches!(
-        stranger.get_bytes(id, &[]).await,
-        Err(Error::Denied(_))
-    ));
+    );
+    assert_matches!(stranger.get_bytes(id, &[]).await, Err(Error::Denied(_)));
     let down = Client::new("http://127.0.0.1:1".parse().unwrap());
     assert!(down.get_bytes(id, &[member]).await.unwrap() == bytes);
 }

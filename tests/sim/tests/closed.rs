@@ -1,5 +1,6 @@
 //! Tests that a closed network excludes uninvited and expelled nodes.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Reply, Standing, Written};
@@ -61,7 +62,7 @@ pub(crate) fn expel(world: &mut World, by: usize, host: usize) {
         .ask(by, expulsion(world, &World::founder(), host))
         .expect("the host runs");
     world.run_for(seconds(2));
-    assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(member))) if member.is_expelled()));
+    assert_matches!(world.reply(call), Some(Reply::Forget(Ok(member))) if member.is_expelled());
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn the_other_one_of_two_voters_goes_on_alone_when_one_is_expelled() {
             .ask(by, expulsion(&world, &World::founder(), expelled))
             .expect("the host runs");
         world.run_for(seconds(12));
-        assert!(matches!(world.reply(call), Some(Reply::Forget(Ok(_)))));
+        assert_matches!(world.reply(call), Some(Reply::Forget(Ok(_))));
         let call = world
             .say(by, Channel::Ordered, Some(seconds(10)))
             .expect("the host runs");
@@ -160,7 +161,7 @@ fn only_the_key_of_the_network_expels() {
         )
         .expect("the host runs");
     world.run_for(seconds(2));
-    assert!(matches!(world.reply(call), Some(Reply::Forget(Err(_)))));
+    assert_matches!(world.reply(call), Some(Reply::Forget(Err(_))));
     assert_eq!(live(&world, 0), [0, 1]);
 }
 
@@ -177,6 +178,6 @@ fn a_third_node_joins_while_the_founder_and_the_bootstrap_node_are_off() {
         .ask(third, Command::Introduce(address))
         .expect("the host runs");
     world.run_for(seconds(5));
-    assert!(matches!(world.reply(call), Some(Reply::Introduce(Ok(member))) if member.id == id));
+    assert_matches!(world.reply(call), Some(Reply::Introduce(Ok(member))) if member.id == id);
     assert!(live(&world, 1).contains(&third));
 }

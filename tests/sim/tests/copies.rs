@@ -1,5 +1,6 @@
 //! Tests copies between strong buckets, and the deferred garbage collection that makes them safe.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use gossip_cdn_protocol::Command;
@@ -39,7 +40,7 @@ fn make_eventual(world: &mut World) {
         ..BucketConfig::default()
     });
     change.write.condition = Condition::default();
-    assert!(matches!(world.write_and_wait(0, change), Some(Ok(_))));
+    assert_matches!(world.write_and_wait(0, change), Some(Ok(_)));
 }
 
 #[test]

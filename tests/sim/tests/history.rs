@@ -1,6 +1,7 @@
 //! Tests the message history in a small network, while the log is being created and after disks are
 //! copied or restored.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
@@ -377,10 +378,10 @@ fn who_is_gone_or_forgotten_leaves_a_majority_to_the_others_and_votes_again_when
         if is_forgotten {
             let call = world.ask(0, Command::Forget(world.id(count - 1)));
             world.run_for(seconds(30));
-            assert!(matches!(
+            assert_matches!(
                 call.and_then(|call| world.reply(call)),
                 Some(Reply::Forget(Ok(_)))
-            ));
+            );
         }
         world.run_for(seconds(60));
         assert!(
@@ -436,7 +437,7 @@ fn of_two_voters_one_may_stop_and_messages_go_on() {
         (0..2).for_each(|host| _ = say_all(&mut world, host));
         let concluded = world.ask(stopping, Command::Conclude).expect("it runs");
         world.run_for(seconds(3));
-        assert!(matches!(world.reply(concluded), Some(Reply::Concluded)));
+        assert_matches!(world.reply(concluded), Some(Reply::Concluded));
         _ = world.ask(stopping, Command::Leave);
         world.run_for(Duration::from_millis(10));
         world.crash(stopping, Unsynced::KeepAll);

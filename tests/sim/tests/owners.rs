@@ -1,6 +1,7 @@
 //! Tests that a malicious owner (the hostile guest) cannot disrupt honest nodes. No other faults
 //! are injected, so any delay or false suspicion must come from the attack.
 
+use std::assert_matches;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -176,9 +177,7 @@ fn all_voters_replace_their_keys_at_once_without_a_bootstrap_node_and_go_on_voti
         .say(0, Channel::Ordered, Some(15 * SECOND))
         .expect("the host runs");
     world.run_for(15 * SECOND);
-    assert!(
-        matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending)
-    );
+    assert_matches!(world.reply(call), Some(Reply::Say(Ok(said))) if said.standing != Standing::Pending);
     assert_eq!(world.voters(0), HONEST.end);
     assert_at_rest(&mut world, 30);
 }

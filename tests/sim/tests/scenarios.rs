@@ -1,6 +1,7 @@
 //! Scripted tests for the design's guarantees, and regression tests for bugs that random seeds have
 //! found.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use gossip_cdn_protocol::calls::ClientCall;
@@ -230,10 +231,10 @@ fn a_version_whose_bytes_are_not_here_is_not_restored() {
     let written = write(&mut world, 0, ClientRequest::put(Some(blob(1)), 1, 1 << 30));
     assert!(!world.holds_winner(1, blob(1)), "a gibibyte is under way");
     let call = world.write(1, ClientRequest::restore(blob(1), written.version));
-    assert!(matches!(
+    assert_matches!(
         reply(&mut world, call),
         Some(Reply::Write(Err(WriteError::NotHere(_))))
-    ));
+    );
 }
 
 /// Found by seed 936.
@@ -286,7 +287,7 @@ fn a_leaving_node_rests_and_answers_who_waits() {
         ClientRequest::put(Some(blob(2)), 2, 1000).copies(5, seconds(600)),
     );
     world.run_for(seconds(5));
-    assert!(matches!(reply(&mut world, late), Some(Reply::Write(Ok(_)))));
+    assert_matches!(reply(&mut world, late), Some(Reply::Write(Ok(_))));
     assert_eq!(world.failure(), None);
 }
 
@@ -318,13 +319,13 @@ fn a_node_that_is_about_to_stop_lets_nobody_wait_for_others_and_goes_on() {
         panic!("it waits for ever")
     };
     assert_eq!(written.copies, 2);
-    assert!(matches!(
+    assert_matches!(
         reply(&mut world, saying),
         Some(Reply::Say(Ok(Said {
             standing: Standing::Pending,
             ..
         })))
-    ));
+    );
     let late = world.write(
         0,
         ClientRequest::put(Some(blob(2)), 2, 1000).copies(5, seconds(600)),
@@ -338,13 +339,13 @@ fn a_node_that_is_about_to_stop_lets_nobody_wait_for_others_and_goes_on() {
         ),
         "it does not begin to wait"
     );
-    assert!(matches!(
+    assert_matches!(
         reply(&mut world, said),
         Some(Reply::Say(Ok(Said {
             standing: Standing::Pending,
             ..
         })))
-    ));
+    );
     world.run_for(seconds(10));
     assert!(
         world.holds_winner(1, blob(2)),
@@ -377,10 +378,7 @@ fn who_is_forgotten_stays_so_everywhere_and_is_a_member_again_when_it_comes_back
     let call = world.ask(0, Command::Forget(world.id(4)));
     assert_eq!(reply(&mut world, call), None, "not before it is on disk");
     world.run_for(seconds(60));
-    assert!(matches!(
-        reply(&mut world, call),
-        Some(Reply::Forget(Ok(_)))
-    ));
+    assert_matches!(reply(&mut world, call), Some(Reply::Forget(Ok(_))));
     assert!((0..4).all(|host| state(&mut world, host, 4) == Some(MemberState::Forgotten)));
     world.crash(1, Unsynced::KeepAll);
     world.start(1);

@@ -1,6 +1,7 @@
 //! Tests strong buckets in the situations that their design names, and in those that random seeds
 //! have found.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::{Reply, Unavailable, WriteError};
@@ -343,10 +344,10 @@ fn a_node_that_meets_its_restored_copy_can_adopt_the_log_of_the_copy() {
     let call = world
         .ask(0, Command::AdoptLog(world.founding(copy).unwrap().id))
         .unwrap();
-    assert!(matches!(
+    assert_matches!(
         world.wait_for(|world| world.reply(call)),
         Some(Reply::AdoptLog(Ok(_)))
-    ));
+    );
     assert_lists(&mut world, 0, [Some(1), None, None]);
 }
 
@@ -367,10 +368,10 @@ fn a_log_that_should_yield_and_cannot_stops_and_can_be_adopted() {
         let call = world
             .ask(0, Command::AdoptLog(world.founding(copy).unwrap().id))
             .unwrap();
-        assert!(matches!(
+        assert_matches!(
             world.wait_for(|world| world.reply(call)),
             Some(Reply::AdoptLog(Ok(_)))
-        ));
+        );
         world.run_for(10 * SECOND);
         assert_lists(&mut world, copy, [Some(1), Some(3), None]);
     }

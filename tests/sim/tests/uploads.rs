@@ -1,5 +1,6 @@
 //! Tests files of several blocks: ordered and plain uploads in parts, copies and restores.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use gossip_cdn_protocol::io::WriteError;
@@ -185,7 +186,7 @@ fn the_log_closes_a_plain_upload_that_its_leader_has_not_heard_of() {
     let record = upload.record(OwnerId::FOUNDER);
     assert!(world.record(0, record).winner().is_none());
 
-    assert!(matches!(world.write_and_wait(1, completion), Some(Ok(_))));
+    assert_matches!(world.write_and_wait(1, completion), Some(Ok(_)));
     world.run_for(2 * SECOND);
     for host in 0..3 {
         let record = world.record(host, record);

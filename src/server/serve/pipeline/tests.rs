@@ -1,5 +1,6 @@
 //! Tests the pipeline alone, and in a server.
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -126,13 +127,13 @@ fn a_client_that_leaves_during_a_response_is_noticed() {
         assert_eq!(wire.available(), GET);
         let _turn = wire.pipeline.begin(Position::BeforeHead);
         wire.end = || Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-        assert!(matches!(wire.read(), Poll::Ready(Err(_))));
+        assert_matches!(wire.read(), Poll::Ready(Err(_)));
     }
     let mut wire = Wire::new(GET, 1000);
     assert_eq!(wire.available(), GET);
     let _turn = wire.pipeline.begin(Position::BeforeHead);
     wire.end = || Poll::Ready(Ok(()));
-    assert!(matches!(wire.read(), Poll::Ready(Ok(text)) if text.is_empty()));
+    assert_matches!(wire.read(), Poll::Ready(Ok(text)) if text.is_empty());
 }
 
 #[test]

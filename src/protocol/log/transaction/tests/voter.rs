@@ -1,6 +1,7 @@
 //! Tests the state transitions of a voter (a Paxos acceptor): Start, Confirm, Update, Received,
 //! Commit and Rollback.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 
 use rand::SeedableRng;
@@ -260,9 +261,7 @@ fn update_received_is_stored_durably_and_acknowledged() {
             }
         )]
     );
-    assert!(
-        matches!(voter.persisted.last(), Some(LogChange::Accept(1, accepted)) if accepted.batch == batch(OTHER, 1))
-    );
+    assert_matches!(voter.persisted.last(), Some(LogChange::Accept(1, accepted)) if accepted.batch == batch(OTHER, 1));
     assert_eq!(voter.state(), State::UpdatedByRemote);
 }
 
@@ -589,9 +588,7 @@ fn a_leader_gives_way_to_a_greater_ballot_and_hands_its_messages_over() {
             state != State::IncomingMessageReceived,
             "{state:?}"
         );
-        assert!(
-            matches!(did.last(), Some(OrderedEffect::Answer(CALL, Vote::Confirm { ballot: confirmed, .. })) if *confirmed == ballot(9, OTHER))
-        );
+        assert_matches!(did.last(), Some(OrderedEffect::Answer(CALL, Vote::Confirm { ballot: confirmed, .. })) if *confirmed == ballot(9, OTHER));
         assert_eq!(
             voter.machine.transaction.participant,
             State::InTransaction,
