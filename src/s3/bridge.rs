@@ -5,6 +5,7 @@ mod frames;
 pub(crate) mod hooks;
 mod incoming;
 mod outgoing;
+mod query;
 mod two_passes;
 mod verified;
 

@@ -28,6 +28,7 @@ use self::hashers::BodyHashers;
 pub(crate) use self::hashers::Checksummer;
 use super::errors::{ApiError, api_error};
 use super::request::{Call, Request};
+use super::validation::has_v4_authorization;
 
 /// The prefix of the headers with checksums.
 pub(super) const CHECKSUM_PREFIX: &str = "x-amz-checksum-";
@@ -254,10 +255,7 @@ impl<'a> BodyVerifier<'a> {
             .header("x-amz-decoded-content-length")
             .or_else(|| call.request.header("content-length"))
             .and_then(|length| length.parse().ok());
-        let sha256 = call
-            .request
-            .header(CONTENT_SHA256)
-            .filter(|value| is_sha256_hex(value));
+        let sha256 = declared_sha256(&call.request)?;
         Self::admit(call, declared_length, sha256, default_algorithm).await
     }
 
@@ -394,6 +392,22 @@ impl<'a> BodyVerifier<'a> {
     }
 }
 
+/// Returns the SHA-256 that a request declares for its body, if that is still to be verified. Fails
+/// if `x-amz-content-sha256` asks for something that nobody would do.
+fn declared_sha256(request: &Request) -> Result<Option<&str>, ApiError> {
+    match request.header(CONTENT_SHA256) {
+        None | Some("UNSIGNED-PAYLOAD") => Ok(None),
+        Some(digest) if is_sha256_hex(digest) => Ok(Some(digest)),
+        // `s3s` decodes and verifies the body of such a request, or has refused it.
+        Some(_) if has_v4_authorization(request) => Ok(None),
+        Some(_) => Err(api_error!(
+            InvalidArgument,
+            "{CONTENT_SHA256} must be UNSIGNED-PAYLOAD or a SHA-256 in lowercase hexadecimal \
+             digits, unless the Authorization header has a signature of version 4."
+        )),
+    }
+}
+
 /// Returns whether `text` is a SHA-256 in lowercase hexadecimal digits, as SigV4 demands.
 fn is_sha256_hex(text: &str) -> bool {
     text.len() == 64
@@ -402,8 +416,8 @@ fn is_sha256_hex(text: &str) -> bool {
             .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Converts an error that has ended a body early. `s3s` does not export the types of these errors,
-/// so they are recognised by their texts.
+/// Converts an error that has ended a body early. These errors come from several layers, and are
+/// recognised by their texts.
 pub(super) fn body_error(error: StdError) -> ApiError {
     let text = error.to_string();
     if text.contains("Sha256Mismatch") {

@@ -75,11 +75,11 @@ pub(crate) fn empty<T: Default>() -> S3Response<T> {
     S3Response::new(T::default())
 }
 
-/// Sets a header. Does nothing if HTTP does not allow its name or its value, which may come from
-/// the record of a peer.
+/// Sets a header, whose value may be any UTF-8. Does nothing if HTTP does not allow its name or its
+/// value, which may come from the record of a peer.
 pub(crate) fn set_header(headers: &mut HeaderMap, name: &str, value: &str) {
     if let Ok(name) = http1::HeaderName::try_from(name)
-        && let Ok(value) = http1::HeaderValue::try_from(value)
+        && let Ok(value) = http1::HeaderValue::from_bytes(value.as_bytes())
     {
         headers.insert(name, value);
     }

@@ -20,6 +20,7 @@ use super::marks::{bucket_in_host, has_s3_marks, is_for_sts, parameters};
 use super::parameters::table::has_query_word;
 use super::request::Request;
 use super::whole_seconds;
+use super::xml::is_forbidden_in_xml;
 
 /// How far the date of a signed request may be from the network's time, as in S3.
 const MAX_SKEW: Duration = Duration::from_mins(15);
@@ -143,7 +144,8 @@ fn check_headers(request: &Request) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Refuses MinIO's request for a stream of events, and a query with a repeated parameter.
+/// Refuses MinIO's request for a stream of events, a repeated parameter, and a value that the
+/// response could not repeat.
 fn check_query(request: &Request) -> Result<(), ApiError> {
     if let Some(event) = request.parameter("events")
         && event.starts_with("s3:")
@@ -157,15 +159,27 @@ fn check_query(request: &Request) -> Result<(), ApiError> {
 
     // A SigV2 signature covers only one value of a parameter.
     let mut seen = BTreeSet::new();
-    for (name, _) in &request.parameters {
+    for (name, value) in &request.parameters {
         if !seen.insert(name) {
             return Err(api_error!(
                 InvalidArgument,
                 "A request may have only one {name:?} parameter."
             ));
         }
+        if value.contains(is_forbidden_in_xml) && !is_encoded_marker(request, name) {
+            return Err(api_error!(
+                InvalidArgument,
+                "The parameter {name:?} contains a control character, which XML does not allow."
+            ));
+        }
     }
     Ok(())
+}
+
+/// Returns whether a parameter is the start of a listing that repeats it with percent-encoding.
+fn is_encoded_marker(request: &Request, name: &str) -> bool {
+    request.parameter("encoding-type") == Some("url")
+        && matches!(name, "key-marker" | "marker" | "start-after")
 }
 
 /// Checks that a form is posted to the URL of a bucket, without a query.

@@ -4,6 +4,7 @@ import base64
 import hmac
 import uuid
 from email.utils import formatdate
+from xml.etree import ElementTree
 
 from botocore import UNSIGNED
 from botocore.exceptions import ClientError
@@ -11,6 +12,11 @@ from botocore.exceptions import ClientError
 from nodes import KEY, SECRET, Node, WithBucket, client, send, signed
 
 WEEK = 7 * 24 * 3600
+
+
+def version_2(text):
+    """The Authorization header whose signature of version 2 covers that text."""
+    return f"AWS {KEY}:{base64.b64encode(hmac.digest(SECRET.encode(), text.encode(), 'sha1')).decode()}"
 
 
 class Access(WithBucket):
@@ -222,15 +228,39 @@ class Access(WithBucket):
         self.a.s3.put_object(**self.at, Body=b"1")
         for date in formatdate(usegmt=True), formatdate(usegmt=True).replace("GMT", "+0000"):
             text = f"GET\n\n\n\nx-amz-date:{date}\n/{self.bucket}/key"
-            signature = base64.b64encode(hmac.digest(SECRET.encode(), text.encode(), "sha1")).decode()
-            headers = {"Authorization": f"AWS {KEY}:{signature}", "x-amz-date": date}
+            headers = {"Authorization": version_2(text), "x-amz-date": date}
             self.assertEqual(send("GET", self.url, headers=headers).data, b"1")
 
     def test_version_2_covers_an_upload_with_a_header_in_utf_8(self):
         url = client(self.a.url, signature_version="s3").generate_presigned_url("put_object", self.at)
-        body = bytes(2 << 20)
-        self.assertEqual(send("PUT", url, body, {"Content-Disposition": 'inline; filename="ü"'.encode()}).status, 200)
-        self.assertEqual(send("HEAD", self.url, headers=signed("HEAD", self.url)).getheader("Content-Length"), str(len(body)))
+        body, name = bytes(2 << 20), 'inline; filename="ü"'.encode()
+        self.assertEqual(send("PUT", url, body, {"Content-Disposition": name}).status, 200)
+        stored = send("GET", self.url, headers=signed("GET", self.url))
+        self.assertEqual((stored.data, stored.getheader("Content-Disposition").encode("latin-1")), (body, name))
+
+    def test_a_link_may_name_its_download_in_utf_8(self):
+        self.a.s3.put_object(**self.at)
+        name = 'attachment; filename="é.txt"'
+        for version in "s3", "s3v4":
+            sign = client(self.a.url, signature_version=version).generate_presigned_url
+            answer = send("GET", sign("get_object", {**self.at, "ResponseContentDisposition": name}))
+            self.assertEqual(answer.getheader("Content-Disposition").encode("latin-1"), name.encode())
+            self.assertEqual(send("GET", sign("get_object", {**self.at, "ResponseContentDisposition": "é\n"})).status, 400)
+
+    def test_a_body_that_only_version_4_could_decode_or_verify_is_refused(self):
+        for value in "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "A" * 64:
+            date = formatdate(usegmt=True)
+            text = f"PUT\n\n\n{date}\nx-amz-content-sha256:{value}\n/{self.bucket}/key"
+            headers = {"Authorization": version_2(text), "Date": date, "x-amz-content-sha256": value}
+            self.assertIn(b"InvalidArgument", send("PUT", self.url, b"1\r\na\r\n0\r\n\r\n", headers).data)
+        self.assertEqual(self.keys(), [])
+
+    def test_a_control_character_in_the_query_needs_a_listing_that_encodes_it(self):
+        bucket = f"{self.a.url}/{self.bucket}"
+        for query, status in [("max-keys=%01", 400), ("prefix=%01", 400), ("encoding-type=url&marker=%01", 200)]:
+            answer = send("GET", f"{bucket}?{query}", headers=signed("GET", f"{bucket}?{query}"))
+            self.assertEqual(answer.status, status)
+            ElementTree.fromstring(answer.data)
 
     def test_x_id_does_not_choose_the_operation(self):
         self.a.s3.put_object(**self.at, Body=b"1")

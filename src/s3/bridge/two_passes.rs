@@ -1,11 +1,11 @@
-//! Handles the requests that `s3s` can verify, but cannot parse as they are. An object may have
-//! headers in UTF-8, such as a file name in `Content-Disposition`, as in MinIO. `s3s` accepts only
-//! ASCII.
+//! Handles the requests that `s3s` can verify, but cannot parse as they are. As in MinIO, a header
+//! may be in UTF-8, such as a file name in `Content-Disposition`. That holds for an upload, and for
+//! the `response-` parameters of a download. `s3s` accepts only ASCII.
 //!
-//! The signature covers these headers. So such a request passes `s3s` twice. The first pass only
+//! The signature covers these values. So such a request passes `s3s` twice. The first pass only
 //! verifies the signature of the unchanged request. The second pass runs the access check and the
-//! operation, on a request without the signature and without these headers. The operations read
-//! them from the original request.
+//! operation, on a request without the signature and without these values. The operations read them
+//! from the original request.
 
 use std::sync::Arc;
 
@@ -16,6 +16,7 @@ use s3s::service::S3ServiceBuilder;
 use s3s::{Body, HttpError, HttpRequest, HttpResponse, S3Request, S3Response, S3Result};
 use tokio::sync::Mutex;
 
+use super::query;
 use super::verified::Verified;
 
 /// A route that matches every request and only stores it. `s3s` calls a route after it has checked
@@ -44,7 +45,7 @@ impl S3Route for FirstPass {
 
 /// Returns whether a request must pass `s3s` twice.
 pub(super) fn are_needed(request: &HttpRequest) -> bool {
-    !utf8_headers(request.headers()).is_empty()
+    !utf8_headers(request.headers()).is_empty() || query::has(request, is_utf8_override)
 }
 
 /// Returns the names of the headers that an object stores, and whose values are UTF-8 but not
@@ -55,6 +56,12 @@ fn utf8_headers(headers: &HeaderMap) -> Vec<&'static str> {
         .chain(["content-type"])
         .filter(|name| headers.get(*name).is_some_and(is_utf8_beyond_ascii))
         .collect()
+}
+
+/// Returns whether a parameter sets a header of the response to a valid value that is not ASCII.
+fn is_utf8_override(name: &str, value: &str) -> bool {
+    name.starts_with("response-")
+        && HeaderValue::from_bytes(value.as_bytes()).is_ok_and(|value| is_utf8_beyond_ascii(&value))
 }
 
 fn is_utf8_beyond_ascii(value: &HeaderValue) -> bool {
@@ -93,7 +100,7 @@ pub(super) async fn handle(
 /// Builds the request that runs the operation, from the one whose signature `s3s` has just
 /// accepted.
 ///
-/// It leaves out what `s3s` cannot parse (headers in UTF-8), and the signature, which would no
+/// It leaves out what `s3s` cannot parse (values in UTF-8), and the signature, which would no
 /// longer match.
 fn second_request(accepted: S3Request<Body>) -> Result<HttpRequest, HttpError> {
     let mut request = http1::Request::builder()
@@ -108,6 +115,7 @@ fn second_request(accepted: S3Request<Body>) -> Result<HttpRequest, HttpError> {
     }
     *request.headers_mut() = headers;
     *request.extensions_mut() = accepted.extensions;
+    query::remove(&mut request, is_utf8_override)?;
 
     if accepted.credentials.is_some() {
         let trailers = accepted.trailing_headers;
