@@ -94,7 +94,8 @@ class Parameters(WithBucket):
 
     def test_a_plain_link_may_have_any_query_that_s3_has_not_taken(self):
         self.a.s3.put_object(**self.at, ACL="public-read")
-        for query, status in ("download", 200), ("id=3", 200), ("annotation", 501):
+        # With `annotation`, the request is another operation, which needs a key.
+        for query, status in ("download", 200), ("id=3", 200), ("renameObject", 501), ("annotation", 403):
             self.assertEqual(send("GET", f"{self.a.url}/key?{query}", None, {"Host": f"{self.bucket}.localhost"}).status, status)
 
     def test_a_wrong_checksum_is_never_stored(self):
