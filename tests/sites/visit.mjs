@@ -12,7 +12,10 @@ import puppeteer from "puppeteer-core";
 
 import { projects } from "./projects.mjs";
 
-const AUDITS = ["uses-text-compression", "uses-http2", "uses-long-cache-ttl"];
+const AUDITS = ["network-requests", "cache-insight"];
+const TEXT_TYPES = ["Document", "Script", "Stylesheet", "Fetch", "XHR"];
+// Bytes from which a text must arrive compressed.
+const WORTH_COMPRESSING = 1400;
 // Milliseconds within which a visited site must be compressed.
 const COMPRESSION_DEADLINE = 180_000;
 const [binary, node, key] = process.argv.slice(2);
@@ -30,6 +33,10 @@ function publish(name, text) {
   writeFileSync(`${name}/${output}/_headers`, headers);
   const flags = ["--domain", `${name}.localhost`, "--node", node];
   execFileSync(binary, ["publish", `${name}/${output}`, name, ...flags], { env: { ...env, GOSSIP_CDN_KEY: key } });
+}
+
+function isUncompressedText({ resourceType, resourceSize, transferSize }) {
+  return TEXT_TYPES.includes(resourceType) && resourceSize >= WORTH_COMPRESSING && transferSize >= resourceSize;
 }
 
 async function check(browser, name) {
@@ -50,14 +57,16 @@ async function check(browser, name) {
   assert.deepEqual(faults, []);
   // The node compresses in the background, one file after the other.
   const deadline = Date.now() + COMPRESSION_DEADLINE;
-  let audits;
+  let audits, requests;
   do {
     await sleep(5_000);
     audits = (await lighthouse(site, { onlyAudits: AUDITS }, undefined, tab)).lhr.audits;
-  } while (audits["uses-text-compression"].details?.items.length && Date.now() < deadline);
-  for (const audit of AUDITS) {
-    assert.deepEqual([audits[audit].errorMessage, audits[audit].details.items], [undefined, []], `${name}: ${audit}`);
-  }
+    requests = audits["network-requests"].details.items.filter(({ url }) => url.startsWith(site));
+  } while (requests.some(isUncompressedText) && Date.now() < deadline);
+  assert.deepEqual(requests.filter(isUncompressedText), [], `${name}: compression`);
+  assert.deepEqual(new Set(requests.map(({ protocol }) => protocol)), new Set(["h2"]), `${name}: protocol`);
+  const { errorMessage, details } = audits["cache-insight"];
+  assert.deepEqual([errorMessage, details?.items ?? []], [undefined, []], `${name}: caching`);
   console.log(`${name}: ok`);
 }
 
