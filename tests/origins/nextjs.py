@@ -1,6 +1,7 @@
 """A Next.js server with a server action, a regenerated page, and a prerendered page and a picture behind a login."""
 
 import os
+import shutil
 
 from cdn import ORIGIN, Application, is_hit, run
 from harness import wait_until
@@ -9,9 +10,9 @@ from playwright.sync_api import expect
 PROJECT = {
     "next.config.mjs": """export default { headers: async () => [
         { source: "/members/photo.png", headers: [{ key: "Cache-Control", value: "public, max-age=3600" }] }] };""",
-    "middleware.js": """import { NextResponse } from "next/server";
+    "proxy.js": """import { NextResponse } from "next/server";
         export const config = { matcher: "/members/:path*" };
-        export function middleware(request) {
+        export function proxy(request) {
           return request.cookies.has("user") ? NextResponse.next() : new NextResponse("Log in", { status: 401 });
         }""",
     "app/layout.js": "export default function Layout({ children }) { return <html><body>{children}</body></html>; }",
@@ -32,7 +33,8 @@ class NextJs(Application):
         for path, text in PROJECT.items():
             (cls.folder / path).parent.mkdir(parents=True, exist_ok=True)
             (cls.folder / path).write_text(text)
-        (cls.folder / "node_modules").symlink_to(f"{os.environ['TARGET']}/origins/node_modules")
+        # The bundler refuses a link to packages outside the project.
+        shutil.copytree(f"{os.environ['TARGET']}/origins/node_modules", cls.folder / "node_modules", symlinks=True)
         run("node_modules/.bin/next", "build", cwd=cls.folder)
         cls.server = cls.serve(3000, "node_modules/.bin/next", "start", "--hostname", ORIGIN)
         return f"http://{ORIGIN}:3000"
