@@ -2,7 +2,6 @@
 //! swarm, which draws its faults at random, each scenario brings about one situation and checks
 //! exactly what must follow.
 
-#![expect(clippy::unwrap_used, reason = "in a test a panic is the answer")]
 #![expect(
     clippy::disallowed_methods,
     reason = "a test reads its seed from the environment"
