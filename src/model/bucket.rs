@@ -27,7 +27,7 @@ use crate::encryption::Encrypted;
 use crate::grant::author::Authors;
 use crate::grant::policy::MAX_POLICY;
 use crate::is_default;
-use crate::object::{ObjectError, check_place, has_control};
+use crate::object::{ObjectError, check_place, has_forbidden_character};
 use crate::record::Record;
 use crate::record::json;
 use crate::time::WallTime;
@@ -162,7 +162,7 @@ impl BucketSettings {
             .config
             .public
             .iter()
-            .any(|prefix| has_control(prefix, b"\t"))
+            .any(|prefix| has_forbidden_character(prefix, b"\t"))
         {
             return Err(ObjectError::Key);
         }

@@ -161,10 +161,10 @@ pub enum ObjectError {
          look like a host name"
     )]
     Bucket,
-    /// Browsers and proxies resolve `.` and `..`, and XML cannot carry most control characters.
+    /// Browsers and proxies resolve `.` and `..`, and XML cannot carry every character.
     #[error(
-        "a key must not exceed {MAX_KEY} bytes, or contain a `.` or `..` segment or a control \
-         character other than tab, CR or LF"
+        "a key must not exceed {MAX_KEY} bytes, or contain a `.` or `..` segment, U+FFFE, U+FFFF \
+         or a control character other than tab, CR or LF"
     )]
     Key,
     /// Beyond [`MAX_HEADERS`].
@@ -175,7 +175,7 @@ pub enum ObjectError {
     /// A node sends these headers to browsers, so another owner's node must not choose them freely.
     #[error(
         "a header of the object is not supported, or a header or a tag contains a control \
-         character"
+         character, U+FFFE or U+FFFF"
     )]
     Header,
     /// Beyond [`MAX_PARTS_BYTES`].
@@ -231,16 +231,18 @@ pub fn check_place(bucket: &str, key: &str) -> Result<(), ObjectError> {
         return Err(ObjectError::Bucket);
     }
     let has_dot_segment = key.split('/').any(|segment| matches!(segment, "." | ".."));
-    if key.len() > MAX_KEY || has_control(key, b"\t\n\r") || has_dot_segment {
+    if key.len() > MAX_KEY || has_forbidden_character(key, b"\t\n\r") || has_dot_segment {
         return Err(ObjectError::Key);
     }
     Ok(())
 }
 
-/// Returns whether `text` contains an ASCII control character that is not in `allowed`.
-pub(crate) fn has_control(text: &str, allowed: &[u8]) -> bool {
-    text.bytes()
-        .any(|byte| byte.is_ascii_control() && !allowed.contains(&byte))
+/// Returns whether `text` contains an ASCII control character that is not in `allowed`, or one of
+/// the two noncharacters that XML forbids (XML 1.0, section 2.2). A strict parser would refuse the
+/// whole listing that has such a text.
+pub(crate) fn has_forbidden_character(text: &str, allowed: &[u8]) -> bool {
+    let is_forbidden_control = |byte: u8| byte.is_ascii_control() && !allowed.contains(&byte);
+    text.bytes().any(is_forbidden_control) || text.contains(['\u{fffe}', '\u{ffff}'])
 }
 
 impl Acl {
@@ -296,7 +298,7 @@ impl Object {
         let has_bad_etag = self
             .etag
             .as_ref()
-            .is_some_and(|etag| etag.len() > MAX_ETAG || has_control(etag, b""));
+            .is_some_and(|etag| etag.len() > MAX_ETAG || has_forbidden_character(etag, b""));
         let md5_bytes = self.part_md5s.0.len();
         let has_bad_md5s =
             md5_bytes != 0 && md5_bytes != Algorithm::Md5.digest_size() * self.parts.count();
@@ -326,7 +328,7 @@ impl Object {
 }
 
 /// Checks that the names and values of headers or tags have at most `max_bytes` in total, and no
-/// control character but tabs.
+/// forbidden character. Tabs are allowed.
 fn check_metadata(
     metadata: &BTreeMap<String, String>,
     max_bytes: usize,
@@ -335,7 +337,7 @@ fn check_metadata(
     if texts.clone().map(String::len).sum::<usize>() > max_bytes {
         return Err(ObjectError::HeadersTooLarge);
     }
-    if texts.any(|text| has_control(text, b"\t")) {
+    if texts.any(|text| has_forbidden_character(text, b"\t")) {
         return Err(ObjectError::Header);
     }
     Ok(())
@@ -381,14 +383,15 @@ mod tests {
                 "{name}"
             );
         }
-        for key in ["x/../y", ".", "a\0", &"a".repeat(MAX_KEY + 1)] {
+        let too_long = "a".repeat(MAX_KEY + 1);
+        for key in ["x/../y", ".", "a\0", "a\u{fffe}", "a\u{ffff}", &too_long] {
             assert_eq!(
                 Object::new("a.b-c", key).validate(),
                 Err(ObjectError::Key),
                 "{key}"
             );
         }
-        for key in ["a//b", "/a", "folder/", "Icon\r", "..a"] {
+        for key in ["a//b", "/a", "folder/", "Icon\r", "..a", "\u{fffd}"] {
             assert_eq!(Object::new("a.b-c", key).validate(), Ok(()), "{key}");
         }
         let with = |name: &str, value: &str| {

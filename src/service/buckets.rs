@@ -839,7 +839,7 @@ fn explain_invalid_settings(error: ObjectError) -> Error {
              bytes, and its lifecycle rules into {MAX_LIFECYCLE}."
         )
     } else {
-        "A public prefix must not contain a control character.".to_owned()
+        "A public prefix must not contain a control character, U+FFFE or U+FFFF.".to_owned()
     };
     Error::Invalid("bad-settings", why)
 }

@@ -153,6 +153,9 @@ class Objects(WithBucket):
             ("InvalidDigest", {"ContentMD5": "AAAA"}),
             ("BadDigest", {"ChecksumCRC32": "AAAAAA=="}),
             ("InvalidArgument", {"Key": "x/../y"}),
+            # XML cannot carry these two characters, so a listing or the tags would be unreadable.
+            ("InvalidArgument", {"Key": "x\uffff"}),
+            ("InvalidTag", {"Tagging": "a=%EF%BF%BE"}),
             ("MetadataTooLarge", {"Metadata": {"a": "x" * 9000}}),
             ("NotImplemented", {"ServerSideEncryption": "aws:kms"}),
         ]:

@@ -1,6 +1,6 @@
 //! The limits of tags, which are those of S3.
 
-use super::Tags;
+use super::{Tags, has_forbidden_character};
 
 /// Most characters of a tag's key.
 const MAX_KEY: usize = 128;
@@ -28,7 +28,7 @@ impl Tags {
             if !is_valid || tags.0.contains_key(&key) {
                 return Err(format!(
                     "A tag has a unique key of 1 to {MAX_KEY} characters, and a value of at most \
-                     {MAX_VALUE}. Neither may have a control character."
+                     {MAX_VALUE}. Neither may have a control character, U+FFFE or U+FFFF."
                 ));
             }
             tags.0.insert(key, value);
@@ -37,7 +37,10 @@ impl Tags {
     }
 }
 
-/// Returns whether a text has at most `max_length` characters, and no control character.
+/// Returns whether a text has at most `max_length` characters, and no control character or other
+/// forbidden one.
 fn fits(text: &str, max_length: usize) -> bool {
-    text.chars().count() <= max_length && !text.contains(char::is_control)
+    text.chars().count() <= max_length
+        && !text.contains(char::is_control)
+        && !has_forbidden_character(text, b"")
 }
