@@ -347,6 +347,15 @@ class Import(AnySource, WithBucket):
         self.assertEqual(send("GET", f"{self.b.url}/{self.bucket}/pub/private").status, 401)
         self.assertIn("copied 0 versions", self.run_import(0, "--yes"))
 
+    def test_a_lock_until_the_end_of_the_year_9999_is_kept(self):
+        # A `Timestamp` of jiff 1.2 ends on 30 December 9999, as the documentation of `Timestamp::MAX` explains.
+        for_ever = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC)
+        self.old.put_bucket_versioning(Bucket=self.bucket, VersioningConfiguration={"Status": "Enabled"})
+        self.old.put_object_lock_configuration(Bucket=self.bucket, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+        self.put(self.old, "key", ObjectLockMode="GOVERNANCE", ObjectLockRetainUntilDate=for_ever)
+        self.run_import(0, "--yes")
+        self.assertEqual(self.new.get_object_retention(**self.at)["Retention"]["RetainUntilDate"], for_ever)
+
     def test_what_a_client_has_done_here_stays(self):
         self.old.put_bucket_policy(Bucket=self.bucket, Policy=public(self.bucket, "pub/*"))
         self.run_import(0)

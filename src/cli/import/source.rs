@@ -432,11 +432,19 @@ fn parse_annotations<'a>(
 
 /// Parses the mode and the end of a retention. The end may have any offset from UTC.
 fn parse_retention(mode: &str, until: Option<&str>) -> Option<Retention> {
-    let until: jiff::Timestamp = until?.parse().ok()?;
     Some(Retention {
         mode: LockMode::named(&mode.to_ascii_uppercase())?,
-        until: parse_rfc3339(&until.to_string())?,
+        until: parse_rfc3339(&in_utc(until?))?,
     })
+}
+
+/// Converts a time in RFC 3339 to UTC. Any text that the library cannot read is returned unchanged.
+/// That is an invalid time, or one on the last day of the year 9999, which often means "for ever".
+pub(super) fn in_utc(time: &str) -> String {
+    match time.parse::<jiff::Timestamp>() {
+        Ok(timestamp) => timestamp.to_string(),
+        Err(_) => time.to_owned(),
+    }
 }
 
 /// Parses a response to ListObjectsV2 or ListObjectVersions. Sorts the versions by key, the newest

@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::Import;
 use super::policies::{adapt, for_user};
+use super::source::in_utc;
 use crate::error::CommandError;
 use crate::screen::printable;
 
@@ -107,14 +108,6 @@ fn key_name(id: &str, entry: &Value) -> String {
     name.retain(|character| !character.is_control());
     name.truncate(name.floor_char_boundary(MAX_NAME));
     name
-}
-
-/// Converts a timestamp to UTC. An invalid one is returned unchanged, so that the node refuses it.
-fn in_utc(time: &str) -> String {
-    match time.parse::<jiff::Timestamp>() {
-        Ok(timestamp) => timestamp.to_string(),
-        Err(_) => time.to_owned(),
-    }
 }
 
 impl Export {
