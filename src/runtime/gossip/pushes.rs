@@ -224,8 +224,8 @@ impl Received {
                     Err(error) => return Err(error),
                 }
             }
-            // Read and discard the bytes that were not stored, because a sender reads no answer
-            // before it has sent everything.
+            // Read and discard the bytes that were not stored, because the later pieces follow in
+            // the same body.
             body.stream_counting_down(&mut remaining).count().await;
             if remaining > 0 {
                 return Err(ReceiveError::Ended);
