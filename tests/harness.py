@@ -94,6 +94,20 @@ def peak_mib(process):
     return found and int(found[1]) / 1024
 
 
+def fake_clock(**settings):
+    """The environment in which libfaketime changes only the wall clock of a program, as these variables tell it."""
+    folders = [*Path("/usr").glob("lib*/faketime"), *Path("/usr").glob("lib/*/faketime")]
+    expect(folders, "wrong clocks need libfaketime; install it and run this again")
+    return {
+        "LD_PRELOAD": str(folders[0] / "libfaketimeMT.so.1"),
+        "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        # By default, libfaketime 0.9.10 ends a timed wait on the monotonic clock at once. The background threads of
+        # jemalloc 5.4 wait on that clock, and would keep every core busy.
+        "FAKETIME_FORCE_MONOTONIC_FIX": "0",
+        **settings,
+    }
+
+
 class Answer(NamedTuple):
     status: int | str
     headers: dict = {}

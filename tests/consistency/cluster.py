@@ -32,13 +32,6 @@ def argument_parser(description, build):
     return parser
 
 
-def _libfaketime():
-    for pattern in "lib*/faketime/libfaketimeMT.so.1", "lib/*/faketime/libfaketimeMT.so.1":
-        for library in Path("/usr").glob(pattern):
-            return library
-    raise SystemExit("wrong clocks need libfaketime; install it and run this again")
-
-
 class Member(harness.Node):
     """A node of a cluster, with the faults that it can suffer."""
 
@@ -69,8 +62,7 @@ class Member(harness.Node):
     def use_fake_clock(self, offset):
         """Call it while the node is stopped."""
         self.set_clock(offset)
-        self.environment |= {"LD_PRELOAD": _libfaketime(), "FAKETIME_TIMESTAMP_FILE": self._clock}
-        self.environment |= {"FAKETIME_CACHE_DURATION": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        self.environment |= harness.fake_clock(FAKETIME_TIMESTAMP_FILE=self._clock, FAKETIME_CACHE_DURATION="1")
 
     def set_clock(self, offset):
         """When libfaketime next reads its file, the node's wall clock jumps to so many seconds after the true time."""

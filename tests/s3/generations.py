@@ -4,7 +4,6 @@ Needs MinIO (`benches/install`), age, strace and libfaketime. `BINARY` names the
 """
 
 import datetime
-import glob
 import http.server
 import itertools
 import json
@@ -19,7 +18,7 @@ import time
 import unittest
 from pathlib import Path
 
-from harness import Connection, Node, expect, free_address, temporary_folder, wait_until
+from harness import Connection, Node, expect, fake_clock, free_address, temporary_folder, wait_until
 
 TARGET = os.environ["TARGET"]
 BINARY = os.environ.get("BINARY", f"{TARGET}/debug/gossip-cdn")
@@ -132,8 +131,7 @@ class AnyPlace:
 
     def test_after_400_nights_the_generations_are_those_of_the_rule_and_each_restores(self):
         clock, draft = self.folder / "clock", self.folder / "draft"
-        faked = {"LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0], "FAKETIME_TIMESTAMP_FILE": clock}
-        faked |= {"FAKETIME_NO_CACHE": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+        faked = fake_clock(FAKETIME_TIMESTAMP_FILE=clock, FAKETIME_NO_CACHE="1")
         today = datetime.datetime.now(datetime.timezone.utc).replace(hour=3, minute=30)
         days, node = [], None
         for night in range(NIGHTS):

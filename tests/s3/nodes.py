@@ -1,7 +1,6 @@
 """Real nodes on free ports, and S3 clients for them. Everything ends with the process."""
 
 import functools
-import glob
 import http.client
 import os
 import ssl
@@ -69,7 +68,7 @@ def client(url, key=KEY, secret=SECRET, **config):
 
 def ahead_by(days):
     """The environment in which a program's clock is so many days ahead."""
-    return {"LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0], "FAKETIME": f"+{days}d", "DONT_FAKE_MONOTONIC": "1"}
+    return harness.fake_clock(FAKETIME=f"+{days}d")
 
 
 class Node(harness.Node):
