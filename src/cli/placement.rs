@@ -149,7 +149,7 @@ pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcom
     let trash = printable(&placement.read.trash);
     let copies = printable(&placement.read.copies);
     let code = printable(placement.read.code.as_deref().unwrap_or("off"));
-    let away = humantime::format_duration(Duration::from_secs(placement.read.away.into()));
+    let away = Span(Duration::from_secs(placement.read.away.into()));
     screen.show(
         &placement.json,
         &format!("copies={copies}\ncode={code}\naway={away}\ntrash={trash}"),

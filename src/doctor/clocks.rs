@@ -5,6 +5,7 @@ use std::time::Duration;
 use gossip_cdn_client::client::printable;
 use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::status::{TimeSource, TimeStatus};
+use gossip_cdn_schema::time::Span;
 
 use super::Finding;
 
@@ -25,7 +26,7 @@ pub(super) fn check(time: &TimeStatus, known: &Members) -> Vec<Finding> {
     for (id, seconds) in &time.wrong_clocks {
         let member = known.members.iter().find(|member| member.id == *id);
         let name = printable(member.map_or(id, |member| &member.address));
-        let distance = humantime::format_duration(Duration::from_secs(seconds.unsigned_abs()));
+        let distance = Span(Duration::from_secs(seconds.unsigned_abs()));
         let direction = if *seconds > 0 { "ahead of" } else { "behind" };
         let detail = format!("the clock of {name} is {distance} {direction} {reference}");
         findings.push(Finding::fault(CHECK, detail, REMEDY));

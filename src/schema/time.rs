@@ -1,11 +1,20 @@
-//! Parses human-readable durations, such as `30d`, and formats timestamps for the APIs.
+//! Parses and formats human-readable durations, such as `30d`, and the timestamps of the APIs.
 
+use std::fmt;
 use std::str::FromStr;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use gossip_cdn_model::WallTime;
+use jiff::civil::DateTime;
+use jiff::fmt::friendly::SpanParser;
+use jiff::{SpanRound, Unit};
 
-/// A duration, written `30d`, `12h` or `0`.
+/// The start of Unix time. Times are kept as dates in UTC, because a `jiff::Timestamp` ends a day
+/// before the year 9999 does.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+/// A duration, written `30d`, `1h 30m` or `0`. Months and years are counted from 1 January 1970, so
+/// `1y` is 365 days.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span(pub Duration);
 
@@ -13,32 +22,53 @@ impl FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if text == "0" {
-            return Ok(Self(Duration::ZERO));
-        }
-        let duration = humantime::parse_duration(text).map_err(|_| {
+        parse_duration(text).map(Self).ok_or_else(|| {
             format!(
                 "{text:?} is not a duration: use a whole number with s, m, h or d, such as 30d, \
                  or 0"
             )
-        })?;
-        Ok(Self(duration))
+        })
     }
 }
 
-/// Parses what [`rfc3339`] writes.
-pub fn parse_rfc3339(text: &str) -> Option<WallTime> {
-    let time = humantime::parse_rfc3339(text).ok()?;
-    let millis = time.duration_since(UNIX_EPOCH).ok()?.as_millis();
-    Some(WallTime(millis.try_into().ok()?))
+impl fmt::Display for Span {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let up_to_days = SpanRound::new().largest(Unit::Day).days_are_24_hours();
+        match jiff::Span::try_from(self.0).and_then(|span| span.round(up_to_days)) {
+            Ok(span) => write!(formatter, "{span:#}"),
+            // The duration is longer than 19,998 years.
+            Err(_) => write!(formatter, "{}s", self.0.as_secs()),
+        }
+    }
 }
 
-/// Formats a time in RFC 3339, in UTC and with milliseconds.
+/// Returns `None` if `text` is not a duration, or is a negative one.
+fn parse_duration(text: &str) -> Option<Duration> {
+    if text == "0" {
+        return Some(Duration::ZERO);
+    }
+    // The library would read `10:30:00` as a duration, but users mean a time of day.
+    if text.contains(':') {
+        return None;
+    }
+    let span = SpanParser::new().parse_span(text.trim()).ok()?;
+    span.to_duration(EPOCH).ok()?.try_into().ok()
+}
+
+/// Parses a time in RFC 3339, such as [`rfc3339`] writes. Returns `None` unless it is in UTC, and
+/// in 1970 or later.
+pub fn parse_rfc3339(text: &str) -> Option<WallTime> {
+    let without_zone = text.strip_suffix('Z').or(text.strip_suffix("+00:00"))?;
+    let time = DateTime::strptime("%Y-%m-%dT%H:%M:%S%.f", without_zone).ok()?;
+    let since_epoch = Duration::try_from(time.duration_since(EPOCH)).ok()?;
+    Some(WallTime(since_epoch.as_millis().try_into().ok()?))
+}
+
+/// Formats a time in RFC 3339, in UTC and with milliseconds. The format ends with the year 9999, so
+/// a later time becomes the end of that year.
 pub fn rfc3339(wall: WallTime) -> String {
-    // Neither the format nor humantime can express a later time.
-    const END_OF_YEAR_9999: u64 = 253_402_300_799_999;
-    let since_epoch = Duration::from_millis(wall.0.min(END_OF_YEAR_9999));
-    humantime::format_rfc3339_millis(UNIX_EPOCH + since_epoch).to_string()
+    let time = EPOCH.saturating_add(Duration::from_millis(wall.0));
+    format!("{time:.3}Z")
 }
 
 #[cfg(test)]
@@ -62,5 +92,53 @@ mod tests {
         assert!(
             span("soon").unwrap_err().contains("30d") && span("3").is_err() && span("").is_err()
         );
+    }
+
+    #[test]
+    fn a_written_time_is_read_back() {
+        for millis in [0, 1, 1_798_565_160_250, 253_402_300_799_999] {
+            let time = WallTime(millis);
+            assert_eq!(parse_rfc3339(&rfc3339(time)), Some(time));
+        }
+    }
+
+    #[test]
+    fn a_time_must_be_complete_and_in_utc() {
+        for text in [
+            "1970-01-02T00:00:00Z",
+            "1970-01-02T00:00:00+00:00",
+            "1970-01-02T00:00:00.000999999Z",
+        ] {
+            assert_eq!(parse_rfc3339(text), Some(WallTime(86_400_000)), "{text}");
+        }
+        for text in [
+            "1970-01-02Z",
+            "1970-01-02T00:00:00",
+            "1970-01-02T00:00:00+02:00",
+            "1970-01-02T00:00:00+02:00Z",
+            "1969-12-31T23:59:59.9999Z",
+            "2027-02-29T00:00:00Z",
+            "0000-00-00T00:00:00Z",
+        ] {
+            assert_eq!(parse_rfc3339(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_duration_is_neither_negative_nor_a_time_of_day() {
+        for text in ["-1h", "1h ago", "10:30:00", "1M", "99999999999d"] {
+            assert!(text.parse::<Span>().is_err(), "{text}");
+        }
+        assert_eq!("1y".parse::<Span>(), "365d".parse());
+    }
+
+    #[test]
+    fn a_written_duration_is_read_back() {
+        for (seconds, text) in [(0, "0s"), (5400, "1h 30m"), (34_560_001, "400d 1s")] {
+            let span = Span(Duration::from_secs(seconds));
+            assert_eq!(span.to_string(), text);
+            assert_eq!(text.parse(), Ok(span));
+        }
+        assert_eq!(Span(Duration::MAX).to_string(), format!("{}s", u64::MAX));
     }
 }

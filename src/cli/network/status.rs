@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use gossip_cdn_schema::plural::counted;
+use gossip_cdn_schema::time::Span;
 use serde_json::{Value, json};
 
 use crate::client::Client;
@@ -80,10 +81,7 @@ fn describe_node(status: &Value) -> Fields {
             "Version",
             format!("{version}, protocol {}", status["protocol"]),
         ),
-        (
-            "Running for",
-            humantime::format_duration(uptime).to_string(),
-        ),
+        ("Running for", Span(uptime).to_string()),
         ("Votes", votes.to_owned()),
         ("Stored here", size(&status["block_bytes"])),
         ("Free on disk", size(&status["disk"]["free"])),

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use sha2::{Digest as _, Sha256};
 
@@ -49,9 +50,8 @@ impl Scheme {
 
 fn sign(request: &mut Request, key: &str, is_presigned: bool) {
     let (id, secret) = key.split_once(':').unwrap();
-    let time = humantime::format_rfc3339_seconds(SystemTime::now())
-        .to_string()
-        .replace(['-', ':'], "");
+    let now = Timestamp::try_from(SystemTime::now()).unwrap();
+    let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
     let scope = format!("{time:.8}/us-east-1/s3/aws4_request");
     if !is_presigned {
         request.set("x-amz-date", time.clone());

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Parser;
 use gossip_cdn_fuzz::{Target, cost, run, start_node};
+use jiff::fmt::friendly::SpanParser;
 
 /// Asks a node for a private object in many spellings, and checks that only the right key gets it.
 ///
@@ -24,7 +25,7 @@ struct Arguments {
     threads: usize,
     /// The most processor time that one large request may cost a node. The default is for an
     /// optimised build
-    #[arg(long, value_name = "TIME", default_value = "60ms", value_parser = humantime::parse_duration, conflicts_with = "node")]
+    #[arg(long, value_name = "TIME", default_value = "60ms", value_parser = parse_duration, conflicts_with = "node")]
     max_cost: Duration,
     /// Tests a running node instead, such as http://127.0.0.1:7701. This overwrites objects in the
     /// buckets backups and other
@@ -36,6 +37,10 @@ struct Arguments {
     /// A key of that node that may not read the bucket backups
     #[arg(long, value_name = "ID:SECRET", requires = "node")]
     other_key: Option<String>,
+}
+
+fn parse_duration(text: &str) -> Result<Duration, jiff::Error> {
+    SpanParser::new().parse_unsigned_duration(text)
 }
 
 fn main() -> ExitCode {

@@ -4,7 +4,7 @@ use gossip_cdn_cluster::{Answer, Node, ROOT, eventually, noise, root_key_variabl
 use gossip_cdn_world::time::wall_time;
 
 use crate::access::keys::network;
-use crate::api::expected::GUID;
+use crate::api::expected::{GUID, parse_time};
 use crate::virtual_time;
 
 /// Creates a shared link with this query for `POST /-/shares`. Returns its path and query.
@@ -102,7 +102,7 @@ fn a_link_opens_one_blob_without_a_key_at_any_node_and_ends_when_it_says() {
         .strip_prefix(&first.server.url)
         .unwrap();
     let until = short["until"].as_str().unwrap();
-    let end = humantime::parse_rfc3339(until).unwrap();
+    let end = parse_time(until);
     eventually("it ends", || {
         let before = wall_time();
         let opens = second.get(link).status == 200;

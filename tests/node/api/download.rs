@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use crate::api::expected::{
-    GUID, JSON, OTHER_TAG, PATH, assert_version_of, etag, path_of, repr_digest,
+    GUID, JSON, OTHER_TAG, PATH, assert_version_of, etag, parse_time, path_of, repr_digest,
 };
 use crate::commands::middleman::{Hold, Middleman};
 use crate::virtual_time;
@@ -74,7 +74,7 @@ fn last_modified_is_the_time_of_the_version() {
     let described = node.put_with("/a.txt", &[JSON], b"a").json();
     let answer = node.get(&format!("/blobs/{}", described["id"].as_str().unwrap()));
     let shown = httpdate::parse_http_date(answer.header("last-modified")).unwrap();
-    let created = humantime::parse_rfc3339(described["created"].as_str().unwrap()).unwrap();
+    let created = parse_time(described["created"].as_str().unwrap());
     let seconds = |time: SystemTime| {
         time.duration_since(SystemTime::UNIX_EPOCH)
             .unwrap()

@@ -1,7 +1,10 @@
 //! Computes the expected header values for a blob, independently of the node's code.
 
+use std::time::SystemTime;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
 
 use gossip_cdn_cluster::{Answer, Node};
@@ -48,10 +51,16 @@ pub fn assert_version_of(version: &str, node: &Node) {
     assert_eq!(origin, node.id());
 }
 
+/// Parses a time, which must be in UTC and in the format of RFC 3339.
+pub fn parse_time(time: &str) -> SystemTime {
+    assert!(time.ends_with('Z'), "UTC: {time}");
+    let parsed = time.parse::<Timestamp>().and_then(SystemTime::try_from);
+    parsed.unwrap_or_else(|error| panic!("{time}: {error}"))
+}
+
 /// Asserts that a text is a time of the last minutes, in UTC and in the format of RFC 3339.
 pub fn assert_recent(time: &str) {
-    assert!(time.ends_with('Z'), "UTC: {time}");
-    let then = humantime::parse_rfc3339(time).unwrap_or_else(|fault| panic!("{time}: {fault}"));
+    let then = parse_time(time);
     let now = wall_time();
     let off = now
         .duration_since(then)
