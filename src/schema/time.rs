@@ -7,14 +7,13 @@ use std::time::Duration;
 use gossip_cdn_model::WallTime;
 use jiff::civil::DateTime;
 use jiff::fmt::friendly::SpanParser;
-use jiff::{SpanRound, Unit};
+use jiff::{SpanRelativeTo, SpanRound, Unit};
 
 /// The start of Unix time. Times are kept as dates in UTC, because a `jiff::Timestamp` ends a day
 /// before the year 9999 does.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// A duration, written `30d`, `1h 30m` or `0`. Months and years are counted from 1 January 1970, so
-/// `1y` is 365 days.
+/// A duration, written `30d`, `1h 30m` or `0`. A day has 24 hours, a month 30 days, and a year 365.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span(pub Duration);
 
@@ -52,7 +51,10 @@ fn parse_duration(text: &str) -> Option<Duration> {
         return None;
     }
     let span = SpanParser::new().parse_span(text.trim()).ok()?;
-    span.to_duration(EPOCH).ok()?.try_into().ok()
+    let days = 365 * i32::from(span.get_years()) + 30 * span.get_months() + span.get_days();
+    let in_days = span.years(0).months(0).try_days(days).ok()?;
+    let duration = in_days.to_duration(SpanRelativeTo::days_are_24_hours());
+    duration.ok()?.try_into().ok()
 }
 
 /// Parses a time in RFC 3339, such as [`rfc3339`] writes. Returns `None` unless it is in UTC, and
@@ -126,10 +128,15 @@ mod tests {
 
     #[test]
     fn a_duration_is_neither_negative_nor_a_time_of_day() {
-        for text in ["-1h", "1h ago", "10:30:00", "1M", "99999999999d"] {
+        for text in ["-1h", "-1y", "1h ago", "10:30:00", "1M", "99999999999d"] {
             assert!(text.parse::<Span>().is_err(), "{text}");
         }
-        assert_eq!("1y".parse::<Span>(), "365d".parse());
+    }
+
+    #[test]
+    fn all_years_and_all_months_are_equally_long() {
+        assert_eq!("10y".parse::<Span>(), "3650d".parse());
+        assert_eq!("2mo 1w 1d 1h".parse::<Span>(), "68d 1h".parse());
     }
 
     #[test]
