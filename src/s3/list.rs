@@ -16,6 +16,7 @@ use super::errors::{ApiError, api_error};
 use super::request::Call;
 use super::response::OperationResult;
 use super::response::document::{self, VersionEntry, VersionList};
+use super::xml::is_forbidden_in_xml;
 use super::{exact_timestamp, timestamp};
 
 /// Most entries of a page, as in S3.
@@ -114,7 +115,8 @@ impl Listing {
         if self.is_encoded {
             utf8_percent_encode(key, ESCAPED).collect()
         } else {
-            key.to_owned()
+            // Only a marker that the client has sent can have such a character.
+            key.replace(is_forbidden_in_xml, "\u{fffd}")
         }
     }
 

@@ -166,20 +166,16 @@ fn check_query(request: &Request) -> Result<(), ApiError> {
                 "A request may have only one {name:?} parameter."
             ));
         }
-        if value.contains(is_forbidden_in_xml) && !is_encoded_marker(request, name) {
+        // Clients skip all keys with some prefix by a marker that ends in U+FFFF.
+        let is_marker = matches!(name.as_str(), "key-marker" | "marker" | "start-after");
+        if value.contains(is_forbidden_in_xml) && !is_marker {
             return Err(api_error!(
                 InvalidArgument,
-                "The parameter {name:?} contains a control character, which XML does not allow."
+                "The parameter {name:?} contains a character that XML does not allow."
             ));
         }
     }
     Ok(())
-}
-
-/// Returns whether a parameter is the start of a listing that repeats it with percent-encoding.
-fn is_encoded_marker(request: &Request, name: &str) -> bool {
-    request.parameter("encoding-type") == Some("url")
-        && matches!(name, "key-marker" | "marker" | "start-after")
 }
 
 /// Checks that a form is posted to the URL of a bucket, without a query.

@@ -30,10 +30,11 @@ pub(super) fn is_body_of(operation: &str) -> bool {
     }
 }
 
-/// Returns whether this is one of the control characters that XML 1.0 forbids, even as a reference
-/// (section 2.2). `s3s` reads them, but answers 500 if a response has one.
+/// Returns whether XML 1.0 forbids this character, even as a reference (section 2.2). `s3s` reads
+/// them all. If a response has one, it answers 500 or sends XML that a strict parser refuses.
 pub(super) fn is_forbidden_in_xml(character: char) -> bool {
-    character < ' ' && !matches!(character, '\t' | '\n' | '\r')
+    let is_forbidden_control = character < ' ' && !matches!(character, '\t' | '\n' | '\r');
+    is_forbidden_control || matches!(character, '\u{fffe}' | '\u{ffff}')
 }
 
 /// Reads the document in the body of a request, and verifies its digests and its elements. Returns

@@ -255,12 +255,21 @@ class Access(WithBucket):
             self.assertIn(b"InvalidArgument", send("PUT", self.url, b"1\r\na\r\n0\r\n\r\n", headers).data)
         self.assertEqual(self.keys(), [])
 
-    def test_a_control_character_in_the_query_needs_a_listing_that_encodes_it(self):
+    def test_of_the_query_only_a_marker_may_have_a_character_that_xml_forbids(self):
         bucket = f"{self.a.url}/{self.bucket}"
-        for query, status in [("max-keys=%01", 400), ("prefix=%01", 400), ("encoding-type=url&marker=%01", 200)]:
-            answer = send("GET", f"{bucket}?{query}", headers=signed("GET", f"{bucket}?{query}"))
-            self.assertEqual(answer.status, status)
-            ElementTree.fromstring(answer.data)
+        refused = "max-keys=", "prefix=", "delimiter="
+        markers = "marker=", "encoding-type=url&marker=", "list-type=2&start-after=", "versions=&key-marker=", "uploads=&key-marker="
+        for query in *refused, *markers:
+            for character in "%01", "%EF%BF%BF":
+                url = f"{bucket}?{query}{character}"
+                answer = send("GET", url, headers=signed("GET", url))
+                self.assertEqual(answer.status, 400 if query in refused else 200, url)
+                ElementTree.fromstring(answer.data)
+
+    def test_a_character_that_xml_forbids_is_neither_stored_nor_repeated(self):
+        rule = {"ID": "a\uffff", "AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}
+        self.refused("MalformedXML", self.a.s3.put_bucket_cors, Bucket=self.bucket, CORSConfiguration={"CORSRules": [rule]})
+        self.refused("NoSuchKey", self.a.s3.get_object, Bucket=self.bucket, Key="a\uffff")
 
     def test_x_id_does_not_choose_the_operation(self):
         self.a.s3.put_object(**self.at, Body=b"1")

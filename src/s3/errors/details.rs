@@ -6,6 +6,7 @@ use gossip_cdn_server::page::Text;
 use http1::HeaderMap;
 
 use crate::request::Request;
+use crate::xml::is_forbidden_in_xml;
 
 /// What an error is about. That is what the request's URL names, or else the source of a copy.
 #[derive(Clone, Copy)]
@@ -67,10 +68,12 @@ impl ErrorDetails {
         details
     }
 
-    /// Appends an element, unless its text is absent or has a control character.
+    /// Appends an element, unless its text is absent, or has a control character or another that
+    /// XML forbids.
     fn push(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text
             && !text.contains(char::is_control)
+            && !text.contains(is_forbidden_in_xml)
         {
             self.0 += &format!("<{name}>{}</{name}>", Text(text));
         }

@@ -101,7 +101,7 @@ fn check_text(declared: &[&Parameter], path: &str, text: &str) -> Result<(), Api
     if quick_xml::escape::unescape(text).is_ok_and(|text| text.contains(is_forbidden_in_xml)) {
         return Err(api_error!(
             MalformedXML,
-            "{path} contains a control character, which XML does not allow."
+            "{path} contains a character that XML does not allow."
         ));
     }
 
