@@ -128,12 +128,12 @@ def logs():
         files = [*(FOLDER / form).glob("*/*")]
         expect(not any(b"S3cret" in file.read_bytes() for file in files), "a log has a secret")
         if form == "json":
-            found = duckdb.sql(f"SELECT count(*), count(DISTINCT path), sum(bytes) FROM '{FOLDER}/json/*/*.jsonl'").fetchone()
+            [found] = duckdb.sql(f"SELECT count(*), count(DISTINCT path), sum(bytes) FROM '{FOLDER}/json/*/*.jsonl'").fetchall()
         else:
             report = json.loads(subprocess.check_output(["goaccess", *files, "--log-format=COMBINED", "--no-progress", "-o", "json"]))
             found = tuple(report["general"][name] for name in ("valid_requests", "unique_files", "bandwidth"))
             expect(report["referring_sites"]["data"][0]["data"] == "blog.example", report["referring_sites"])
-            rows = duckdb.sql(f"SELECT count(*) FROM read_csv('{FOLDER}/combined/*/*.log', delim = ' ', header = false)").fetchone()
+            [rows] = duckdb.sql(f"SELECT count(*) FROM read_csv('{FOLDER}/combined/*/*.log', delim = ' ', header = false)").fetchall()
             expect(rows == (count,), rows)
         print(f"  {form}: {rate:.0f} requests a second at one node; {found[0]} lines of {count} in {len(files)} files")
         counted = traffic(nodes[2], form)
