@@ -56,7 +56,8 @@ const OTHER_RELAYS_AFTER: u32 = 12;
 /// A member that this node has asked for a callback.
 #[derive(Debug, Default)]
 struct Tester {
-    /// How many of its callbacks have failed in a row.
+    /// How many of its callbacks have failed in a row. A direct call from it lowers this to
+    /// [`BLOCKED_MISSES`].
     misses: u32,
     /// How many requests in a row it has not answered.
     silences: u32,
@@ -131,10 +132,12 @@ impl Callbacks {
     /// Records that a member has called this node, directly or through a relay.
     pub(crate) fn on_called(&mut self, by: NodeId, now: Instant) {
         // Without a relay the call was direct. Whatever blocked this member's callbacks may be
-        // gone, so it is asked again soon.
+        // gone, so it is asked again soon. Until then, the obstacle does not count as lasting,
+        // which would cost this node its vote.
         if self.relays.is_empty()
             && let Some(tester) = self.testers.get_mut(&by)
         {
+            tester.misses = tester.misses.min(BLOCKED_MISSES);
             tester.retry_at = tester.retry_at.min(now + RETRY);
         }
         self.exchanges_without_call = 0;

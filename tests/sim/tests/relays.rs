@@ -226,6 +226,25 @@ fn neighbours_behind_one_router_do_not_outvote_the_server_of_an_open_network() {
 }
 
 #[test]
+fn no_voter_resigns_because_of_an_obstacle_that_is_gone() {
+    // The first host can call nobody, so the others take themselves for hidden. It restarts and
+    // cannot catch up, so they cannot leave their votes to it yet.
+    let mut world = network(3, [], |_| ());
+    world.hide(1, [2]);
+    world.hide(2, [1]);
+    world.crash(0, Unsynced::KeepAll);
+    world.start(0);
+    world.run_for(seconds(30));
+
+    world.expose(1);
+    world.expose(2);
+    for _ in 0..100 {
+        assert_eq!(world.voting_hosts(1), [0, 1, 2]);
+        world.run_for(seconds(1) / 10);
+    }
+}
+
+#[test]
 fn a_node_that_reaches_nobody_is_only_cut_off() {
     let mut world = network(3, [2], World::close);
     (0..2).for_each(|host| world.crash(host, Unsynced::KeepAll));
