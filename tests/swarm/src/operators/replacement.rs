@@ -88,8 +88,9 @@ pub(super) fn start_successor(actor: &mut Actor, destroyed: &Node) {
     let disks = actor.draw_disks(&successor);
     actor.add_node(&successor, &disks, &[]);
     watch(actor, &successor);
-    // Only in a closed network does a node retire the member whose address it has.
-    if !actor.swarm.shape.is_closed {
+    // A node retires the member whose address it has only in a closed network, and only if it needs
+    // no relay. Behind NAT, the same address may be that of another machine.
+    if !actor.swarm.shape.is_closed || needs_relay(actor, &successor) {
         let line = format!("member forget --yes {}", destroyed.last_id.get());
         actor.insist(&line, |actor| {
             let node = actor.node();
@@ -97,6 +98,19 @@ pub(super) fn start_successor(actor: &mut Actor, destroyed: &Node) {
             ended.is_success.then_some(()).ok_or(ended.output)
         });
     }
+}
+
+/// Waits until a member has called a new node, and returns whether that node needs a relay. It
+/// thinks so if a member that it reaches can open no connection.
+fn needs_relay(actor: &mut Actor, node: &Node) -> bool {
+    let result = actor.retry(Duration::from_secs(45), |actor| {
+        match actor.inspect(node, "/-/status")["reachability"].as_str() {
+            Some("direct") => Ok(false),
+            Some("relayed") => Ok(true),
+            _ => Err(format!("nobody has called {node}")),
+        }
+    });
+    result == Ok(true)
 }
 
 /// Asks a new node a few times whether it is ready.
