@@ -74,7 +74,8 @@ def expiry(*nodes):
         node.environment |= ahead_by(3)
         node.start()
     began = time.monotonic()
-    wait_until("the expired objects are removed", lambda: all(stored(node) < 100_000 for node in nodes))
+    # Deletes may time out while the nodes start. The job repeats them after a minute, so the wait must be longer than that.
+    wait_until("the expired objects are removed", lambda: all(stored(node) < 100_000 for node in nodes), seconds=120)
     print(f"three days later, the room is back on every node {time.monotonic() - began:.1f} s after the start")
     print("objects left:", a.ask("GET", f"/-/buckets/{BUCKET}?limit=1")["bucket"]["usage"]["objects"])
     print("expired:", total("expired_total"), "examined:", total("expiry_reads_total"))
