@@ -144,9 +144,11 @@ export const placement = {
   copies: 'Copies of each file', kept: 'Stored on this node', trash: 'Trash on this node', cached: 'Cached on this node', short: 'Queued for another copy', open: 'In the repair queue',
   code: 'Erasure code, or else copies', usable: 'Usable space of the network',
   codeError: (why) => `New files get whole copies, because ${why}.`,
-  draining: ({ kept, damaged, unfinished_uploads: unfinished }) => {
+  draining: ({ kept, damaged, votes, relayed, unfinished_uploads: unfinished }) => {
     if (kept + unfinished > 0) return `This node is being drained: ${plural(kept, 'file is', 'files are')} left to move${unfinished ? ', and uploads are unfinished' : ''}.`;
-    return damaged ? `${plural(damaged, 'file', 'files')} could not be moved, because the only copy is damaged.` : 'This node holds no more copies, and can be shut down.';
+    if (damaged) return `${plural(damaged, 'file', 'files')} could not be moved, because the only copy is damaged.`;
+    if (relayed) return `This node is being drained: it is still the only relay of ${plural(relayed, 'member', 'members')}.`;
+    return votes ? 'This node is being drained: the other nodes still need its vote.' : 'This node holds no more copies, and can be shut down.';
   },
   endsTrash: (bytes) => `Its ${size(bytes)} of trash are not moved, and end when it is removed. `,
   undo: 'Stop draining',
@@ -219,7 +221,7 @@ export const network = {
   needsAdminKey: 'This key cannot invite, drain, forget or expel nodes: only a node’s admin key can change which nodes hold the data. Sign in with the key in the file admin-key in this node’s data folder.',
   invite: 'Invite', inviteTitle: 'Invite nodes', command: 'Command', page: 'Page',
   inviteThere: 'An invited node gets all files and keys, so a browser cannot invite one. Run this command on the machine of this node. It prints the command for the new machine.',
-  drain: 'Drain', drainTitle: (name) => `Drain ${name}?`, drainText: 'Its copies move to the other nodes, so that it can be shut down. It refuses uploads from now on.',
+  drain: 'Drain', drainTitle: (name) => `Drain ${name}?`, drainText: 'Its copies and its vote move to the other nodes, so that it can be shut down. It refuses uploads from now on.',
   drainThere: 'A node is drained from its own page, or by a command on its machine.',
   tooFewNodes: (most, copies) => `The other nodes can store only ${most} of the required copies (${copies}). Add a node first, or lower the number with “gossip-cdn data settings copies=N”.`,
   unfinished: (number) => `This node holds the parts of ${plural(number, 'unfinished upload', 'unfinished uploads')}, which a drain would lose. Let them finish first.`,

@@ -297,7 +297,7 @@ pub enum MemberCommand {
     /// because they are behind NAT. In a closed network, the other node still needs an invitation.
     #[command(after_help = "Example: gossip-cdn member introduce http://203.0.113.7:7701")]
     Introduce(network::IntroduceArgs),
-    /// Move a node's copies to the other nodes, and wait until it can be shut down
+    /// Move a node's copies, vote and relays to other nodes, and wait until it can be shut down
     #[command(after_help = "Example: gossip-cdn member drain box41")]
     Drain(placement::DrainArgs),
     /// Remove dead or departed members from the member list of every node

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::address::NodeUrl;
 use super::client::Client;
+use super::credentials::confirming;
 use super::error::{CommandError, Tally};
 use super::health;
 use super::screen::{Screen, header_row, printable, stdout_is_terminal, table};
@@ -67,7 +68,8 @@ pub struct ForgetArgs {
     /// Nodes by their names or the start of their ids, as shown by `gossip-cdn member ls`
     #[arg(required = true, value_name = "NODE")]
     members: Vec<String>,
-    /// Forget the nodes even if they may have the only copies of some files
+    /// Forget the nodes even if they may have the only copies of some files, or if the other live
+    /// voters are no majority
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
@@ -182,6 +184,27 @@ impl NamedMembers {
         Ok(Self(members))
     }
 
+    /// Prints a warning if the voters may lose their majority with the members `ids`. A command
+    /// that advises `--yes` calls this, because that flag also answers the node's own question.
+    pub(crate) fn warn_of_lost_majority(&self, screen: &Screen, ids: &[String]) {
+        let members = self.0.iter().map(|named| &named.member);
+        let (removed, others): (Vec<_>, Vec<_>) = members
+            .filter(|member| member.voter)
+            .partition(|voter| ids.contains(&voter.id));
+        let alive = others
+            .iter()
+            .filter(|voter| voter.state == MemberStatus::Alive)
+            .count();
+        let total = removed.len() + others.len();
+        if !removed.is_empty() && 2 * alive <= total {
+            screen.note(&format!(
+                "this leaves {alive} of {total} voters alive, which is no majority. Unless the \
+                 removed nodes still run and give up their votes, strong buckets and messages fail \
+                 until enough voters return, or until you run `gossip-cdn data recover`"
+            ));
+        }
+    }
+
     /// Returns the base URL of the member with this id.
     pub(crate) fn url_of(&self, id: &str) -> Result<NodeUrl, CommandError> {
         let named = self.0.iter().find(|named| named.member.id == id);
@@ -244,7 +267,7 @@ pub(crate) async fn contact_node(screen: &Screen, client: &Client, other: &NodeU
 /// Runs `member forget`: removes members from the member list. Without `--yes`, refuses while any
 /// file may be unavailable.
 pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
-    let client = arguments.connection.owner().await?;
+    let client = confirming(arguments.connection.owner().await?, arguments.yes);
     let members = NamedMembers::fetch(&client).await?;
     let mut ids = Vec::new();
     for word in &arguments.members {
@@ -256,6 +279,7 @@ pub(crate) async fn forget(screen: &Screen, arguments: ForgetArgs) -> Outcome {
         let are_all_files_available =
             !health.counting && health.files.is_some_and(|files| files.unavailable == 0);
         if !are_all_files_available {
+            members.warn_of_lost_majority(screen, &ids);
             let risk = printable(&health.summary);
             return Err(CommandError::Usage(format!(
                 "nothing was changed, because the nodes that are down may have the only copies of \

@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::address::NodeUrl;
 use super::client::Client;
+use super::credentials::confirming;
 use super::error::{CommandError, Tally};
 use super::files::remove::delete;
 use super::network::NamedMembers;
@@ -237,7 +238,7 @@ fn works_only_locally(invitation: &str) -> bool {
 /// Runs `member expel`: explains the consequences, asks for confirmation, and expels nodes or
 /// guests.
 pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
-    let client = arguments.connection.owner().await?;
+    let client = confirming(arguments.connection.owner().await?, arguments.yes);
     let members: Members = client.json("/-/members").await?;
     let names = NamedMembers::fetch(&client).await?;
     let mut targets = Vec::new();
@@ -259,6 +260,8 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
         &nodes,
         invalidates_keys.then_some(&keys),
     ));
+    let ids = Vec::from_iter(nodes.iter().map(|node| node.id.clone()));
+    names.warn_of_lost_majority(screen, &ids);
     if !arguments.yes && !screen.confirm("Expel?") {
         return Err(CommandError::Usage(
             "nothing was changed. To expel, run this command again with --yes".into(),
@@ -266,8 +269,7 @@ pub(crate) async fn expel(screen: &Screen, arguments: ExpelArgs) -> Outcome {
     }
 
     for target in &targets {
-        let request = client.write(Method::POST, &target.path()).send();
-        client.success(request).await?;
+        client.perform(Method::POST, &target.path()).await?;
         screen.note(&target.confirmation(&members));
     }
     if invalidates_keys {

@@ -1,5 +1,5 @@
 //! The `settings` command, which sets the replication factor, and the `drain` command, which moves
-//! all data off a node.
+//! a node's data, its vote and its relays to other nodes.
 
 use std::time::Duration;
 
@@ -26,6 +26,8 @@ use super::{Connection, Outcome};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The progress is printed after this many polls.
 const POLLS_PER_REPORT: u32 = 10;
+/// For how many polls a node without copies may keep its vote or its relays. Both move in seconds.
+const POLLS_FOR_HANDOVER: u32 = 60;
 
 /// Arguments of `settings`.
 #[derive(Debug, Args)]
@@ -167,8 +169,8 @@ pub(crate) async fn settings(screen: &Screen, arguments: SettingsArgs) -> Outcom
     Ok(Tally::default())
 }
 
-/// Runs `member drain`: makes the node move its replicas to other nodes, and waits until it has
-/// none left. With `--undo`, cancels a drain.
+/// Runs `member drain`: makes the node give up its replicas, its vote and its relays, and waits
+/// until it has none left. With `--undo`, cancels a drain.
 pub(crate) async fn drain(screen: &Screen, arguments: DrainArgs) -> Outcome {
     let mut client = arguments.connection.owner().await?;
     if let Some(word) = &arguments.member {
@@ -245,8 +247,8 @@ async fn client_of_member(client: Client, word: &str) -> Result<Client, CommandE
     }
 }
 
-/// Polls a draining node until it stores no replicas, prints its progress, and returns its final
-/// state. `placement` is its state at the start. Fails if the drain cannot finish.
+/// Polls a draining node until the network no longer needs it, prints its progress, and returns its
+/// final state. `placement` is its state at the start. Fails if the drain cannot finish.
 async fn wait_until_drained(
     screen: &Screen,
     client: &Client,
@@ -255,15 +257,22 @@ async fn wait_until_drained(
     let mut polls = 0;
     // `kept` counts the blocks that the node still stores as a replica, without its cache.
     let mut last_reported_count = placement.kept;
-    while placement.kept > 0 {
-        if let Some(why) = drain_obstacle(&placement) {
+    let mut polls_without_copies = 0;
+    while placement.kept > 0 || placement.votes || placement.relayed > 0 {
+        let obstacle = if placement.kept > 0 || !placement.draining {
+            drain_obstacle(&placement)
+        } else {
+            polls_without_copies += 1;
+            (polls_without_copies > POLLS_FOR_HANDOVER).then(|| handover_obstacle(&placement))
+        };
+        if let Some(why) = obstacle {
             return Err(CommandError::Failed(format!(
                 "the drain cannot finish: {why}"
             )));
         }
 
         polls += 1;
-        if polls % POLLS_PER_REPORT == 0 {
+        if polls % POLLS_PER_REPORT == 0 && placement.kept > 0 {
             let files = counted(placement.kept, "file");
             let mut report = format!("{files} ({}) left to move", bytes(placement.kept_bytes));
             let is_stalled = placement.kept == last_reported_count;
@@ -334,6 +343,24 @@ fn drain_obstacle(placement: &PlacementResponse) -> Option<String> {
          copies. Add a node{alternative}. This node rejects uploads until you run `gossip-cdn \
          member drain --undo`"
     ))
+}
+
+/// Returns why a node without copies has not given up its relays or its vote.
+fn handover_obstacle(placement: &PlacementResponse) -> String {
+    let cause = if placement.relayed > 0 {
+        format!(
+            "this node is the only relay of {}. Add a node that accepts connections",
+            counted(placement.relayed as u64, "member")
+        )
+    } else {
+        "this node cannot give up its vote, because no majority of live voters would remain. Start \
+         or forget the voters that are down, or add a node that may vote"
+            .to_owned()
+    };
+    format!(
+        "{cause}, and run this command again. Keep this node running until then, or run \
+         `gossip-cdn member drain --undo`"
+    )
 }
 
 /// Describes the offline or full nodes for which a stalled drain may be waiting. Nodes that offer

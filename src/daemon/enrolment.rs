@@ -150,6 +150,16 @@ impl Opening<'_> {
             folder_keys: config.folder_keys(),
             set_aside_keys_in: None,
         };
+        // A new node of an open network may replace a member, and must go on with that after a
+        // restart.
+        let joins_open_network = options.entry.is_none() && !config.named_bootstraps().is_empty();
+        if joins_open_network
+            && Store::is_new(self.dir)
+            && self.state_file.state() == JoinState::Member
+        {
+            self.state_file
+                .set_state(JoinState::TakingOver { old_ids: vec![] })?;
+        }
         self.state_file.create_if_missing()?;
         let (store, writer) = open_store(config, self.dir, options).await?;
         self.end_waiting(&store.identity())?;

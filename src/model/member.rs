@@ -245,10 +245,10 @@ impl Member {
         self.proof.as_ref()?.name.as_deref()
     }
 
-    /// Returns whether this member appears to replace `other` in a closed network. It must be a
-    /// different node of the same owner, and have the same name or the same address.
+    /// Returns whether this member appears to replace `other`. It must be a different node of the
+    /// same owner, and have the same name or the same address.
     pub fn has_place_of(&self, other: &Self) -> bool {
-        if self.proof.is_none() || self.id == other.id || self.owner() != other.owner() {
+        if self.id == other.id || self.owner() != other.owner() {
             return false;
         }
         // An equal address counts only if this member needs no relays. Otherwise it may be an

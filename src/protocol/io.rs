@@ -359,7 +359,7 @@ pub enum Command {
     /// Forget that member, which is dead or has left, because it will not come back.
     Forget(NodeId),
     /// Expel a member from this closed network, whatever its state, or all nodes of its owner.
-    Expel(NodeId, Expulsion),
+    Expel(NodeId, Expulsion, Majority),
     /// The operator says that this is the time. End this node's doubt, if the voters have that
     /// time.
     ConfirmTime(WallTime),
@@ -493,6 +493,16 @@ pub enum ConfirmTimeError {
     Stopped,
 }
 
+/// What an expulsion may do to the majority of the voters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Majority {
+    /// A live voter first gets time to give up its vote. The expulsion is refused if it would still
+    /// leave no majority.
+    MustRemain,
+    /// The expulsion takes effect at once.
+    MayEnd,
+}
+
 /// Why a member was not forgotten.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ForgetError {
@@ -504,6 +514,8 @@ pub enum ForgetError {
     Live,
     /// It belongs to another owner, and this node's is not the founder.
     OtherOwner,
+    /// Without it, the live voters would be no majority.
+    EndsMajority,
     /// The disk failed.
     Store(StoreError),
 }

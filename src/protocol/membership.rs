@@ -142,6 +142,8 @@ pub struct Membership {
     pub(crate) vacating: BTreeSet<NodeId>,
     /// The zones that the members have named in their offers.
     pub(crate) zones: BTreeMap<NodeId, String>,
+    /// The nodes whose offers say that an operator drains them. This node may be among them.
+    pub(crate) draining: BTreeSet<NodeId>,
     /// The greatest incarnation that this node has chosen. It is greater than that of `me` only
     /// while it is being written to the disk.
     chosen_incarnation: u64,
@@ -171,6 +173,7 @@ impl Membership {
             pings: Pings::default(),
             vacating: BTreeSet::new(),
             zones: BTreeMap::new(),
+            draining: BTreeSet::new(),
             chosen_incarnation: me.incarnation,
             fingerprint: hash_of(&hasher, &me),
             revision: 0,

@@ -339,7 +339,7 @@ pub struct Node<S> {
     missed: MissedRestrictions,
     /// Whether the disk had no room for records when this core began.
     has_started_full: bool,
-    /// `None` unless the node is still joining, or this is its first run in a closed network.
+    /// `None` unless the node is still joining, or this is its first run.
     replacement: Option<replacement::Replacement>,
     /// Set in the first step of a graceful shutdown. Clients then no longer wait for other nodes.
     concluding: bool,
@@ -380,7 +380,7 @@ impl<S: Store> Node<S> {
 
         let hasher = ItemHasher::new(&config.cluster);
         let is_first_run = identity.incarnation == 1;
-        let is_new = config.is_joining || (is_first_run && config.credentials.is_some());
+        let is_new = config.is_joining || is_first_run;
         let found_at = if !config.found || !me.may_vote() {
             None
         } else if config.bootstraps.is_empty() && introduced.is_empty() {

@@ -53,6 +53,13 @@ pub struct PlacementResponse {
     pub sweeping: bool,
     /// Whether this node is being drained, which moves its data to other nodes.
     pub draining: bool,
+    /// Whether other members count on this node's vote. A drained node gives it up.
+    #[serde(default)]
+    pub votes: bool,
+    /// The number of live members that can be reached only through this node, or through other
+    /// relays that are being drained.
+    #[serde(default)]
+    pub relayed: usize,
     /// The highest replication factor that the network could support without this node.
     pub copies_elsewhere: usize,
     /// The nodes that store replicas. Empty if `copies` is `all`.

@@ -281,6 +281,8 @@ fn describe_placement(node: &Node<Store>) -> PlacementResponse {
         open,
         sweeping: is_sweeping,
         draining: node.is_draining(),
+        votes: node.log().is_counted_as_voter() && node.has_other_members(),
+        relayed: node.dependent_members(),
         copies_elsewhere: max_copies_without(node.id(), &candidates),
         object_store,
         nodes,

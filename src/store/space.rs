@@ -546,6 +546,7 @@ impl Shared {
         Space {
             given,
             room,
+            has_kept: usage.blocks > usage.cached + usage.trash.pieces,
             has_cache: usage.cached > 0,
             has_shards: usage.shards + usage.lost_shards > 0,
             late_returns,

@@ -9,6 +9,7 @@ use gossip_cdn_schema::members::{InvitationResponse, NetworkSettings};
 use gossip_cdn_server::request::note;
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::InvitationRequest;
+use gossip_cdn_service::admin::consequences::Naming;
 use serde::Deserialize;
 
 use crate::auth;
@@ -125,7 +126,9 @@ pub(crate) async fn revoke_invitation(
         ),
         (
             status = 409,
-            description = "This node does not have its owner's key, or was asked to expel itself",
+            description = "This node does not have its owner's key, or was asked to expel itself; \
+                           or no majority of the voters would remain, and the request lacks the \
+                           header `Confirm`",
             content_type = "application/problem+json",
         ),
     ),
@@ -133,10 +136,12 @@ pub(crate) async fn revoke_invitation(
 #[post("/-/members/{id}/expel")]
 pub(crate) async fn expel(
     _may: MayAdmin<Membership>,
+    request: HttpRequest,
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.expel_node(id.parse()?).await?;
+    let consent = auth::consent_with_naming(&request, Naming::Nothing);
+    service.expel_node(&consent, id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 
@@ -160,7 +165,8 @@ pub(crate) async fn expel(
         ),
         (
             status = 409,
-            description = "This node does not have its owner's key",
+            description = "This node does not have its owner's key; or the voters need the guest \
+                           as their relay, and the request lacks the header `Confirm`",
             content_type = "application/problem+json",
         ),
     ),
@@ -168,10 +174,12 @@ pub(crate) async fn expel(
 #[post("/-/owners/{name}/expel")]
 pub(crate) async fn expel_owner(
     _may: MayAdmin<Membership>,
+    request: HttpRequest,
     name: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.expel_guest(&name).await?;
+    let consent = auth::consent_with_naming(&request, Naming::Nothing);
+    service.expel_guest(&consent, &name).await?;
     Ok(HttpResponse::NoContent().finish())
 }
 

@@ -3,15 +3,16 @@
 
 use actix_web::http::header;
 use actix_web::web::{Data, Path};
-use actix_web::{HttpResponse, delete, get, post};
+use actix_web::{HttpRequest, HttpResponse, delete, get, post};
 use gossip_cdn_schema::members::{Introduction, MemberResponse, Members};
 use gossip_cdn_service::Service;
 use gossip_cdn_service::admin::Introduced;
+use gossip_cdn_service::admin::consequences::Naming;
 
 use crate::auth::may::{MayAdmin, MayReadNode, Membership};
 use crate::body::JsonBody;
 use crate::errors::HttpError;
-use crate::uncached_json;
+use crate::{auth, uncached_json};
 
 /// Lists the members that this node knows, including itself.
 #[utoipa::path(
@@ -87,7 +88,8 @@ pub(crate) async fn introduce(
         (
             status = 409,
             description = "The member may still be running (its state is `alive` or `suspect`), or \
-                           is this node itself",
+                           is this node itself; or the majority of the voters needs it, and the \
+                           request lacks the header `Confirm`",
             content_type = "application/problem+json",
         ),
     ),
@@ -95,9 +97,11 @@ pub(crate) async fn introduce(
 #[delete("/-/members/{id}")]
 pub(crate) async fn forget(
     _may: MayAdmin<Membership>,
+    request: HttpRequest,
     id: Path<String>,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    service.forget(id.parse()?).await?;
+    let consent = auth::consent_with_naming(&request, Naming::Nothing);
+    service.forget(&consent, id.parse()?).await?;
     Ok(HttpResponse::NoContent().finish())
 }

@@ -101,6 +101,8 @@ pub struct Space {
     /// Bytes that the store can still keep. Cache counts as room, and so does what a remote tier is
     /// about to take.
     pub room: u64,
+    /// Whether the store keeps any copy or shard outside its cache and its trash.
+    pub has_kept: bool,
     /// Whether any copy is cache.
     pub has_cache: bool,
     /// Whether the store knows of any shard of its own, intact or not.

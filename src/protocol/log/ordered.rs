@@ -453,7 +453,12 @@ impl Ordered {
     /// Sets the epoch that this node proposes when it leads. The present epoch must be sealed.
     /// `None` withdraws the proposal.
     pub fn propose_epoch(&mut self, next: Option<Epoch>) {
-        self.next_epoch = next.filter(|next| self.epoch.may_become(next));
+        let next = next.filter(|next| self.epoch.may_become(next));
+        if self.next_epoch.is_some() != next.is_some() {
+            // The election timer depends on whether there is a proposal.
+            self.election_at = None;
+        }
+        self.next_epoch = next;
     }
 
     /// Handles a decided slot from a page of the log or from a rumor. Any slot but the next one is
@@ -654,6 +659,9 @@ impl Ordered {
         let timeout = if self.epoch.voters.len() == 1 {
             // A single voter has no other voter to collide with.
             Duration::ZERO
+        } else if self.next_epoch.is_some() {
+            // No leader will do this work, and several voters that stop wait for each other.
+            self.election_timeout / 4
         } else if self.has_new_work() {
             self.election_timeout
         } else {

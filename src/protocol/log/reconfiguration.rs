@@ -18,8 +18,8 @@
 //!
 //! If an operator removes ("forgets") a voter, the voter loses its vote after [`VOTER_GRACE`], even
 //! without a replacement. The delay lets a live voter refute a false report of its removal. There
-//! is no delay if another node has taken its place. A voter that is shutting down may resign
-//! ([`super::replica::Replica::retire`]).
+//! is no delay if another node has taken its place. A voter that is drained or shutting down
+//! resigns by itself ([`super::replica::Replica::begin_handover`]).
 //!
 //! 1. An epoch ends only after it is sealed. Sealing has two steps. First, a quorum of the epoch's
 //!    voters lists the messages that they have. Then the sealing voter waits until a quorum has
@@ -135,6 +135,20 @@ impl Reconfiguration {
         }
     }
 
+    /// Drops the requests of the learners that must not get a vote.
+    pub(super) fn drop_candidates(&mut self, is_unfit: impl Fn(NodeId) -> bool) {
+        self.candidates.retain(|node, _| !is_unfit(*node));
+    }
+
+    /// Returns the learner that should get the next vote, and whether it is hidden. A hidden one,
+    /// which is reachable only through a relay, comes last.
+    pub(super) fn best_candidate(&self) -> Option<(NodeId, bool)> {
+        self.candidates
+            .iter()
+            .map(|(node, candidate)| (*node, candidate.is_hidden))
+            .min_by_key(|(_, is_hidden)| *is_hidden)
+    }
+
     /// Updates which voters are down, which of them may lose their votes, and which candidates for
     /// a vote remain.
     ///
@@ -187,16 +201,12 @@ impl Reconfiguration {
             return Some(epoch.without(forgotten));
         }
 
-        // Then fill a vacancy. A hidden candidate, which is reachable only through a relay, comes
-        // last.
-        let best_candidate = self
-            .candidates
-            .iter()
-            .min_by_key(|(_, candidate)| candidate.is_hidden);
-        if let Some((node, candidate)) = best_candidate
-            && self.has_vacancy(epoch, candidate.is_hidden)
+        // Then fill a vacancy.
+        let best_candidate = self.best_candidate();
+        if let Some((node, is_hidden)) = best_candidate
+            && self.has_vacancy(epoch, is_hidden)
         {
-            return Some(epoch.with(*node));
+            return Some(epoch.with(node));
         }
 
         // Then remove a voter that has been down for long, if a candidate can replace it or enough
@@ -262,6 +272,12 @@ impl Reconfiguration {
     /// majority was running a moment ago.
     pub(super) fn is_sealed_for(&self, epoch: &Epoch, next: &Epoch) -> bool {
         self.is_sealed(epoch) && next.is_majority(&self.sealers)
+    }
+
+    /// Forgets which voters have answered, because they may be down when the next change begins.
+    pub(super) fn discard_answers(&mut self) {
+        self.sealing = None;
+        self.sealers.clear();
     }
 
     /// Begins to seal `epoch`, unless that is in progress. Returns whether it is time to ask the

@@ -104,6 +104,16 @@ pub trait Network {
         false
     }
 
+    /// Returns whether `node` has said that it stops.
+    fn has_left(&self, _node: NodeId) -> bool {
+        false
+    }
+
+    /// Returns whether an operator is draining `node`, or has drained it.
+    fn is_draining(&self, _node: NodeId) -> bool {
+        false
+    }
+
     /// Returns the zone of `node`, which may be this node, if it is known to have one.
     fn zone(&self, _node: NodeId) -> Option<&str> {
         None
@@ -255,9 +265,10 @@ pub struct Replica {
     reconfigure_at: Instant,
     /// The leader that the last answer to a request for a vote has named. It gets the next request.
     leader_hint: Option<NodeId>,
-    /// The epoch in which this node gives up its vote.
+    /// The epoch in which this node gives up its vote, or prepares that by removing another voter.
     resigns_in_epoch: Option<u64>,
     fitness: voters::Fitness,
+    stop_phase: voters::StopPhase,
     /// The voters of the first epoch that are known to belong to another log.
     departed_voters: BTreeSet<NodeId>,
     /// Whether this node seeks a vote, and keeps one that it has.

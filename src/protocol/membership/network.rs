@@ -49,6 +49,15 @@ impl Network for Membership {
         Self::is_hidden(self, node)
     }
 
+    fn has_left(&self, node: NodeId) -> bool {
+        self.member(node)
+            .is_some_and(|member| member.state == MemberState::Left)
+    }
+
+    fn is_draining(&self, node: NodeId) -> bool {
+        self.draining.contains(&node)
+    }
+
     fn zone(&self, node: NodeId) -> Option<&str> {
         self.zones.get(&node).map(String::as_str)
     }

@@ -15,7 +15,8 @@
 //! 3. A relay keeps its place while it is down, unless another candidate can replace it. It loses
 //!    its place if it lives, but this node can no longer connect to it, or if a callback shows that
 //!    the obstacle is gone. A callback from a hidden neighbour shows nothing, because the
-//!    neighbour may be behind the same router.
+//!    neighbour may be behind the same router. A relay that is being drained is dropped as soon as
+//!    there is one that will stay.
 //! 4. Only a trusted tester can make this node count as unreachable. A guest can at most become
 //!    one of its relays.
 //! 5. The periodic work depends on [`MAX_TESTERS`], and not on the number of members.
@@ -376,6 +377,12 @@ impl Callbacks {
             .iter()
             .filter(|(id, tester)| tester.is_blocked() && members.is_listed(**id))
             .collect();
+        if candidates
+            .iter()
+            .any(|(id, _)| members.is_lasting_relay(**id))
+        {
+            candidates.retain(|(id, _)| !members.draining.contains(*id));
+        }
         // In order of importance, prefer a member that is live, has not failed as a relay (or
         // longest ago), is not hidden, is trusted, and is a relay already.
         candidates.sort_by_key(|&(&id, tester)| {
@@ -484,6 +491,12 @@ impl Membership {
             .iter()
             .filter_map(|relay| self.owner_of(*relay))
             .any(|owner| owner == OwnerId::FOUNDER || owner == member.owner())
+    }
+
+    /// Returns whether another member can take over from a relay that is being drained: it is live,
+    /// needs no relay itself, and is not being drained.
+    pub(crate) fn is_lasting_relay(&self, id: NodeId) -> bool {
+        self.is_live(id) && !self.is_hidden(id) && !self.draining.contains(&id)
     }
 
     /// Returns the relays through which to call a member, which may include this node. Relays that

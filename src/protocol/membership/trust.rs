@@ -62,8 +62,10 @@ impl Membership {
     /// Returns whether a live member, which may be this node, has taken the place of `member`. This
     /// visits all members.
     pub fn is_replaced(&self, member: &Member) -> bool {
+        // The claims of an open network are not signed, so an address counts once it has answered.
+        let is_proven = |id| self.is_closed() || id == self.me.id || self.has_met(id);
         self.nodes_of(member.owner())
-            .any(|other| other.state.is_live() && other.has_place_of(member))
+            .any(|other| other.state.is_live() && other.has_place_of(member) && is_proven(other.id))
     }
 
     /// Returns whether this node accepts information from a member without a signature.

@@ -66,7 +66,9 @@ impl<S: Store> Node<S> {
             Command::Say(say) => self.on_say(now, call, say, out),
             Command::AdoptLog(id) => self.on_adopt(now, call, id, out),
             Command::Forget(id) => self.on_forget(now, call, id, out),
-            Command::Expel(id, expulsion) => self.on_expel(now, call, id, expulsion, out),
+            Command::Expel(id, expulsion, majority) => {
+                self.on_expel(now, call, id, expulsion, majority, out)
+            }
             Command::ConfirmTime(time) => self.on_confirm_time(call, time, out),
             Command::Conclude => self.on_conclude(now, call, out),
             Command::Leave => self.on_leave(call, out),
@@ -346,7 +348,7 @@ impl<S: Store> Node<S> {
     fn on_conclude(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
         self.concluding = true;
 
-        // Pending expulsions take effect now, even if their members still vote.
+        // Pending expulsions are decided now, even if their members still vote.
         for pending in &mut self.expelling {
             pending.deadline = now.instant;
         }
@@ -356,7 +358,7 @@ impl<S: Store> Node<S> {
         self.placement.fail_second_copies(out);
         self.log_clients.end_delivery_waits(out);
         self.writes.conclude(now.instant);
-        self.retire(now, call, out);
+        self.retire(now, call);
     }
 
     /// Refuses a client's command or a peer's request because this core has stopped, or is about

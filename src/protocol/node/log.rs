@@ -32,9 +32,9 @@ use crate::wire::{Answer, Request};
 /// If a node hears from no other node for this long, it asks for what it missed when it hears from
 /// one again.
 const SILENCE: Duration = Duration::from_secs(12);
-/// A node that is about to stop spends at most this long on giving up its vote, and on finishing
-/// its writes.
-const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(3);
+/// A node that is about to stop spends at most this long on changing the voters, and on finishing
+/// its writes. Voters that stop together resign in turn.
+const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a node that is to found a log waits to meet nodes that can vote with it.
 pub(super) const FOUNDING_DELAY: Duration = Duration::from_secs(2);
 /// Most messages of clients that are held until the node has joined a log, which takes moments.
@@ -369,10 +369,10 @@ impl<S: Store> Node<S> {
         !asks_for_vote || self.membership.me().may_vote()
     }
 
-    /// Begins to give up this node's vote, if the other voters are better off without it. The
-    /// client gets its reply from [`Self::advance_log`].
-    pub(super) fn retire(&mut self, now: Now, call: ClientCall, out: &mut Outbox) {
-        self.with_log(now, out, |replica, world, _| replica.retire(world));
+    /// Begins to change the voters so that they can go on without this node. The client gets its
+    /// reply from [`Self::advance_log`].
+    pub(super) fn retire(&mut self, now: Now, call: ClientCall) {
+        self.log.begin_handover(now.instant);
         self.log_clients.retiring = Some((call, now.instant + RETIREMENT_TIMEOUT));
     }
 
@@ -629,8 +629,9 @@ impl<S: Store> Node<S> {
         self.log_clients.expire_waits(now.instant, out);
         if let Some((call, until)) = self.log_clients.retiring {
             // Other nodes must still reach this one while its ordered writes are under way.
-            let is_busy = self.log.is_retiring() || self.writes.has_writers();
+            let is_busy = self.log.is_handing_over(&self.membership) || self.writes.has_writers();
             if !is_busy || until <= now.instant {
+                self.log.end_handover();
                 self.log_clients.retiring = None;
                 out.push(Output::Reply(call, Reply::Concluded));
             }

@@ -142,14 +142,21 @@ impl<S: Store> Node<S> {
         result
     }
 
-    /// Brings the layout and the members' zones up to date, and does the repair work that is due.
+    /// Brings the layout and the members' zones and drains up to date, and does the repair work
+    /// that is due.
     pub(super) fn place_blocks(&mut self, now: Now, out: &mut Outbox) -> Result<(), StoreError> {
         if self.zoned_layout != self.placement.fingerprint() {
             self.zoned_layout = self.placement.fingerprint();
             self.membership.zones.clear();
+            self.membership.draining.clear();
+            // No node is drained while all of them keep everything.
+            let allows_drains = self.placement.settings().copies.number().is_some();
             for (id, offer) in &self.placement.layout().offers {
                 if let Some(zone) = &offer.zone {
                     self.membership.zones.insert(*id, zone.clone());
+                }
+                if offer.draining && allows_drains {
+                    self.membership.draining.insert(*id);
                 }
             }
         }

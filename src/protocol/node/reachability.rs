@@ -240,16 +240,31 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Tells the log whether other members can call this node, which a voter needs. Reports an
-    /// event when the node becomes unreachable, or reachable again.
+    /// Returns how many live members have this node as a relay, and no other that will stay.
+    pub fn dependent_members(&self) -> usize {
+        let members = &self.membership;
+        let depends_on_me = |relays: &[NodeId]| {
+            relays.contains(&self.id()) && !relays.iter().any(|id| members.is_lasting_relay(*id))
+        };
+        members
+            .others()
+            .filter(|(member, _)| member.state.is_live() && depends_on_me(member.relays()))
+            .count()
+    }
+
+    /// Tells the log whether this node is fit to vote: other members can call it, and no operator
+    /// drains it. Reports an event when the node becomes unreachable, or reachable again.
     pub(super) fn notice_reachability(&mut self, now: Now, out: &mut Outbox) {
         let reachability = self.reachability();
         let is_unreachable = reachability == Reachability::Unreachable;
+        let is_draining = self.membership.draining.contains(&self.id());
+        // The vote goes last, because a drain may take hours, or turn out to be impossible.
+        let is_drained = is_draining && !self.records.store().space().has_kept;
         let is_unfit_to_vote =
-            is_unreachable || self.callbacks.is_lastingly_blocked(&self.membership);
-        let is_fit_to_vote = reachability.is_called() && !is_unfit_to_vote;
+            is_unreachable || is_drained || self.callbacks.is_lastingly_blocked(&self.membership);
+        let is_fit_to_vote = reachability.is_called() && !is_draining;
         self.log
-            .on_reachability(is_fit_to_vote, is_unfit_to_vote, now.instant);
+            .on_fitness(is_fit_to_vote, is_unfit_to_vote, now.instant);
 
         let was_unreachable = self.last_reachability == Reachability::Unreachable;
         self.last_reachability = reachability;

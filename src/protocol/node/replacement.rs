@@ -13,7 +13,6 @@
 
 use std::time::Duration;
 
-use crate::Reachability;
 use crate::io::Outbox;
 use crate::model::ids::NodeId;
 use crate::model::member::MemberState;
@@ -53,7 +52,14 @@ impl<S: Store> Node<S> {
         let Some(replacement) = &self.replacement else {
             return false;
         };
-        !replacement.has_taken_over && self.unheard(&replacement.in_same_place).next().is_some()
+        let has_predecessor = self.unheard(&replacement.in_same_place).next().is_some();
+        !replacement.has_taken_over && (has_predecessor || self.has_unknown_voter())
+    }
+
+    /// Returns whether a voter is missing from the member list. It may be a predecessor.
+    fn has_unknown_voter(&self) -> bool {
+        let mut voters = self.log.epoch().voters.iter();
+        voters.any(|voter| self.membership.member(*voter).is_none())
     }
 
     /// Returns whether this node has finished replacing its predecessors: the members whose name or
@@ -104,23 +110,20 @@ impl<S: Store> Node<S> {
         // `old_ids` are the nodes from whose backup this one was restored. A member from which this
         // node has heard is still running, and stays.
         let mut predecessors: Vec<NodeId> = self.unheard(&replacement.old_ids).collect();
-        // Until its reachability is known, this node may turn out to be behind NAT, where having
-        // the same address proves nothing.
-        let is_reachability_known = !matches!(
-            self.reachability(),
-            Reachability::Unknown | Reachability::Checking
-        );
-        if is_reachability_known {
+        // Until a member has called it, this node may turn out to be behind NAT, where having the
+        // same address proves nothing.
+        if self.reachability().is_called() {
             predecessors.extend(self.unheard(&replacement.in_same_place));
         }
         for id in predecessors {
             self.retire_if_gone(now, id, out);
         }
 
-        if !replacement.has_taken_over && !replacement.in_same_place.is_empty() {
+        if !replacement.has_taken_over {
             let has_timed_out = now.instant.since(self.started) >= TAKEOVER_TIMEOUT;
-            replacement.has_taken_over =
-                has_timed_out || self.has_taken_over_from(&replacement.in_same_place);
+            let predecessors = &replacement.in_same_place;
+            replacement.has_taken_over = has_timed_out
+                || (!predecessors.is_empty() && self.has_taken_over_from(predecessors));
         }
         self.replacement = Some(replacement);
     }
@@ -139,7 +142,10 @@ impl<S: Store> Node<S> {
     /// Returns whether this node has fully replaced the members `predecessors`: it has all records,
     /// they are retired, their votes have moved, and no block remains to be fetched or repaired.
     fn has_taken_over_from(&self, predecessors: &[NodeId]) -> bool {
-        if !self.has_records_of_voter() || !self.are_retired(predecessors) {
+        if !self.has_records_of_voter()
+            || self.has_unknown_voter()
+            || !self.are_retired(predecessors)
+        {
             return false;
         }
         let retired = self.unheard(predecessors);

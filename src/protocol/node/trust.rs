@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::calls::{ClientCall, Target};
-use crate::io::{Event, ForgetError, Outbox, Output, Persist, Reply};
+use crate::io::{Event, ForgetError, Majority, Outbox, Output, Persist, Reply};
 use crate::membership::allowance;
 use crate::model::admission::{Expulsion, MAX_NODES_OF_GUEST, Network, NotAdmitted, Scope};
 use crate::model::grant::ledger::{IssuedInvitation, Ledger, LedgerChange};
@@ -48,7 +48,8 @@ pub(super) struct PendingExpulsion {
     pub(super) call: ClientCall,
     /// The member's claim, with the expulsion already in it.
     member: Member,
-    /// When the expulsion takes effect even if the members still vote.
+    majority: Majority,
+    /// Until when the members may give up their votes.
     pub(super) deadline: Instant,
 }
 
@@ -421,14 +422,19 @@ impl<S: Store> Node<S> {
         call: ClientCall,
         id: NodeId,
         expulsion: Expulsion,
+        majority: Majority,
         out: &mut Outbox,
     ) {
         match self.claim_after_expulsion(id, expulsion) {
             Ok(member) => {
-                let deadline = now.instant + VOTE_HANDOVER_TIMEOUT;
+                let deadline = match majority {
+                    Majority::MustRemain => now.instant + VOTE_HANDOVER_TIMEOUT,
+                    Majority::MayEnd => now.instant,
+                };
                 self.expelling.push(PendingExpulsion {
                     call,
                     member,
+                    majority,
                     deadline,
                 });
                 self.complete_expulsions(now, out);
@@ -463,34 +469,59 @@ impl<S: Store> Node<S> {
     pub(super) fn complete_expulsions(&mut self, now: Now, out: &mut Outbox) {
         self.membership.vacating.clear();
         for pending in std::mem::take(&mut self.expelling) {
-            let voters = self.live_voters_expelled_with(&pending.member);
-            if voters.is_empty() || now.instant >= pending.deadline {
-                self.expel(now, pending.call, pending.member, out);
-            } else {
-                self.membership.vacating.extend(voters);
+            let is_expelled = |id| self.is_expelled_with(&pending.member, id);
+            let mut live_voters = self.log.epoch().voters.clone();
+            live_voters.retain(|voter| is_expelled(*voter) && self.membership.is_live(*voter));
+
+            if !live_voters.is_empty() && now.instant < pending.deadline {
+                self.membership.vacating.extend(live_voters);
                 self.expelling.push(pending);
+            } else if pending.majority == Majority::MustRemain
+                && self.lacks_majority_without(is_expelled)
+            {
+                let reply = Reply::Forget(Err(ForgetError::EndsMajority));
+                out.push(Output::Reply(pending.call, reply));
+            } else {
+                self.expel(now, pending.call, pending.member, out);
             }
         }
     }
 
-    /// Returns the live voters that the expulsion in the claim `expelled` applies to: that member,
-    /// or all nodes of its owner.
-    fn live_voters_expelled_with(&self, expelled: &Member) -> Vec<NodeId> {
+    /// Returns whether the expulsion in the claim `expelled` applies to the node `id`. It applies
+    /// to that member, or to all nodes of its owner.
+    fn is_expelled_with(&self, expelled: &Member, id: NodeId) -> bool {
         let is_for_owner = expelled
             .expulsion()
             .is_some_and(|expulsion| expulsion.scope == Scope::Owner);
-        let mut voters = Vec::new();
-        for &voter in &self.log.epoch().voters {
-            let is_affected = if is_for_owner {
-                self.membership.owner_of(voter) == Some(expelled.owner())
-            } else {
-                voter == expelled.id
-            };
-            if is_affected && self.membership.is_live(voter) {
-                voters.push(voter);
+        if is_for_owner {
+            self.membership.owner_of(id) == Some(expelled.owner())
+        } else {
+            id == expelled.id
+        }
+    }
+
+    /// Returns whether removing some members takes away a voter, or all relays of one, and leaves
+    /// the other voters without a majority. A suspect voter counts as down.
+    pub fn lacks_majority_without(&self, is_removed: impl Fn(NodeId) -> bool) -> bool {
+        let epoch = self.log.epoch();
+        let mut loses_voter = false;
+        let mut remaining = BTreeSet::new();
+        for voter in epoch
+            .voters
+            .iter()
+            .filter_map(|id| self.membership.member(*id))
+        {
+            let relays = voter.relays();
+            let is_cut_off = voter.id != self.id()
+                && !relays.is_empty()
+                && relays.iter().all(|relay| is_removed(*relay));
+            if is_removed(voter.id) || is_cut_off {
+                loses_voter |= voter.state != MemberState::Forgotten;
+            } else if voter.state == MemberState::Alive {
+                remaining.insert(voter.id);
             }
         }
-        voters
+        loses_voter && !epoch.is_majority(&remaining)
     }
 
     /// Merges, gossips and persists the claim of an expelled member. The client gets its reply when

@@ -9,9 +9,9 @@ use futures_util::future::BoxFuture;
 use gossip_cdn_platform::clock::Clock;
 use gossip_cdn_protocol::Store as _;
 use gossip_cdn_protocol::io::{
-    AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, MemberView,
-    NoHolder, RecoverError, Refusal, Said, Say, SayError, Status, Unavailable, Write, WriteError,
-    Written,
+    AdoptError, Barrier, CallError, ConfirmTimeError, Counting, ForgetError, Holders, Majority,
+    MemberView, NoHolder, RecoverError, Refusal, Said, Say, SayError, Status, Unavailable, Write,
+    WriteError, Written,
 };
 use gossip_cdn_protocol::log::disk::Founding;
 use gossip_cdn_protocol::log::message::{self, MessageId};
@@ -550,8 +550,10 @@ impl Handle {
         &self,
         id: NodeId,
         expulsion: Expulsion,
+        majority: Majority,
     ) -> Result<Result<Member, ForgetError>, Stopped> {
-        let Reply::Forget(result) = self.command(Command::Expel(id, expulsion)).await? else {
+        let command = Command::Expel(id, expulsion, majority);
+        let Reply::Forget(result) = self.command(command).await? else {
             return Err(Stopped);
         };
         Ok(result)

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use gossip_cdn_platform::clock;
+use gossip_cdn_protocol::io::{ForgetError, Majority};
 use gossip_cdn_protocol::model::admission::{Entrance, MAX_ENTRANCES, OwnerKey, Scope};
 use gossip_cdn_protocol::model::grant::KeyId;
 use gossip_cdn_protocol::model::grant::ledger::{IssuedInvitation, LedgerChange};
@@ -15,7 +16,8 @@ use gossip_cdn_protocol::{Member, MemberState, NodeId, WallTime};
 use gossip_cdn_schema::members::InvitationResponse;
 use gossip_cdn_schema::time::rfc3339;
 
-use super::members::{removal_error, unknown_member};
+use super::consequences::Consent;
+use super::members::{loss_of_majority, removal_error, unknown_member};
 use crate::auth::Principal;
 use crate::{Error, Service};
 
@@ -114,18 +116,18 @@ impl Service {
     }
 
     /// Expels a node permanently. Succeeds if it has already been expelled.
-    pub async fn expel_node(&self, id: NodeId) -> Result<(), Error> {
+    pub async fn expel_node(&self, consent: &Consent, id: NodeId) -> Result<(), Error> {
         let key = self.owner_key()?;
         let members = self.claims().await?;
         let member = members
             .iter()
             .find(|member| member.id == id)
             .ok_or_else(|| unknown_member(id))?;
-        self.expel(&key, member, Scope::Node).await
+        self.expel(consent, &key, member, Scope::Node).await
     }
 
     /// Expels the guest of that name permanently, with all its nodes.
-    pub async fn expel_guest(&self, name: &str) -> Result<(), Error> {
+    pub async fn expel_guest(&self, consent: &Consent, name: &str) -> Result<(), Error> {
         let key = self.owner_key()?;
         let members = self.claims().await?;
 
@@ -142,18 +144,29 @@ impl Service {
         }
 
         for member in node_by_guest.values() {
-            self.expel(&key, member, Scope::Owner).await?;
+            self.expel(consent, &key, member, Scope::Owner).await?;
         }
         Ok(())
     }
 
-    /// Signs the expulsion of `member`, or of its whole owner, and hands it to the core.
-    async fn expel(&self, key: &OwnerKey, member: &Member, scope: Scope) -> Result<(), Error> {
+    /// Signs the expulsion of `member`, or of its whole owner, and hands it to the core. Ending the
+    /// majority of the voters is a consequence that `consent` must accept.
+    async fn expel(
+        &self,
+        consent: &Consent,
+        key: &OwnerKey,
+        member: &Member,
+        scope: Scope,
+    ) -> Result<(), Error> {
         let expulsion = key.expel(member, scope);
-        self.driver
-            .expel(member.id, expulsion)
-            .await?
-            .map_err(|error| removal_error(error, member.id))?;
+        let attempt = |majority| self.driver.expel(member.id, expulsion, majority);
+        // Only an attempt shows whether a voter that seems alive gives up its vote.
+        let mut result = attempt(Majority::MustRemain).await?;
+        if matches!(result, Err(ForgetError::EndsMajority)) {
+            self.accept(consent, vec![loss_of_majority()])?;
+            result = attempt(Majority::MayEnd).await?;
+        }
+        result.map_err(|error| removal_error(error, member.id))?;
         Ok(())
     }
 

@@ -97,8 +97,17 @@ impl Service {
         }
     }
 
-    /// Removes a member that is dead or has left.
-    pub async fn forget(&self, id: NodeId) -> Result<(), Error> {
+    /// Removes a member that is dead or has left. Giving up a voter that the majority needs is a
+    /// consequence that `consent` must accept.
+    pub async fn forget(&self, consent: &Consent, id: NodeId) -> Result<(), Error> {
+        let is_needed = self.driver.look(move |node, _| {
+            // The core refuses to forget a running node anyway.
+            let is_running = id == node.id() || node.membership().is_live(id);
+            !is_running && node.lacks_majority_without(|other| other == id)
+        });
+        if is_needed.await? {
+            self.accept(consent, vec![loss_of_majority()])?;
+        }
         self.driver
             .forget(id)
             .await?
@@ -202,6 +211,18 @@ fn was_replaced(member: &Member, views: &[MemberView]) -> bool {
         .any(|view| view.member.state != MemberState::Forgotten && view.member.has_place_of(member))
 }
 
+/// Returns the consequence of removing a member that the majority of the voters needs.
+pub(super) fn loss_of_majority() -> Consequence {
+    Consequence {
+        effect: Effect::Ends,
+        topic: Topic::Protection,
+        path: String::new(),
+        text: "leaves no majority of the voters, so strong buckets and messages fail until enough \
+               voters return, or until you run `gossip-cdn data recover`"
+            .to_owned(),
+    }
+}
+
 /// Returns the error for a node id that no member has.
 pub(super) fn unknown_member(id: NodeId) -> Error {
     Error::NotFound(
@@ -232,6 +253,10 @@ pub(super) fn removal_error(error: ForgetError, id: NodeId) -> Error {
         ),
         ForgetError::OtherOwner => Error::OtherOwner(
             "A guest can remove only its own nodes, one at a time. Ask the founder instead.",
+        ),
+        ForgetError::EndsMajority => Error::Conflict(
+            "ends-majority",
+            format!("Without the member {id}, the live voters are no majority."),
         ),
         ForgetError::Store(error) => Error::Store(error),
     }

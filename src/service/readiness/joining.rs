@@ -7,9 +7,10 @@
 //! gossip-cdn restore:              Restoring -> Restored ---+
 //! ```
 //!
-//! A node that founds its network goes from `Waiting` straight to `Member`. A node that is open,
-//! has an invitation, or has the secret of a guest begins as `Member`; the core knows whether it
-//! was admitted. Any running node can end up in `SecondNetwork`.
+//! A node that founds its network goes from `Waiting` straight to `Member`. An open node with a
+//! bootstrap node begins as `TakingOver`. Any other open node begins as `Member`, and so does one
+//! with an invitation or the secret of a guest; the core knows whether it was admitted. Any running
+//! node can end up in `SecondNetwork`.
 //!
 //! | State | Admin key | [`Duty::RootKey`] | [`Duty::Clients`] | [`Duty::Jobs`] | `/readyz` |
 //! |---|---|---|---|---|---|
@@ -186,6 +187,10 @@ impl JoinState {
                 Some(Self::TakingOver { old_ids })
             }
             Self::TakingOver { old_ids } => {
+                if old_ids.is_empty() {
+                    // A new node knows no member until it has found its network.
+                    until(driver, |node, _| node.has_records_of_voter()).await;
+                }
                 // After a restart, the node may know a predecessor only from other members.
                 until(driver, |node, _| {
                     node.has_compared_state() && node.has_replaced_predecessors()

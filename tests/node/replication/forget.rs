@@ -82,7 +82,7 @@ fn the_dead_is_forgotten_from_the_command_line_and_nobody_else() {
     network.nodes[1].server.kill();
     let node = &network.nodes[0];
     eventually("it is dead", || state(node, &dead) == "dead");
-    let (code, said) = forget(node, &[&dead]);
+    let (code, said) = forget(node, &[&dead, "--yes"]);
     assert_eq!(code, Some(0), "{said}");
     assert!(said.contains(&format!("{dead} is forgotten")) && said.contains("GOSSIP_CDN_PEERS"));
     assert_eq!(state(node, &dead), "forgotten");

@@ -188,7 +188,7 @@ fn a_dead_node_puts_every_file_at_risk_where_all_nodes_keep_everything() {
         (Some(300), 300)
     );
     assert_eq!(listed(node, "--lost"), BTreeSet::new());
-    run(at(node), &["forget", &gone]).expect(0);
+    run(at(node), &["forget", &gone, "--yes"]).expect(0);
     assert_eq!(files(node)["replicated"], 300);
     node.get("/-/health/files?after=nonsense").problem(400);
 }

@@ -1,6 +1,8 @@
 //! Tests that a node leaves without failed requests or lost files, whether it is stopped or
 //! drained.
 
+mod majority;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::Path;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use std::assert_matches;
 use std::time::Duration;
 
-use gossip_cdn_protocol::io::{Reply, Standing, Written};
+use gossip_cdn_protocol::io::{Majority, Reply, Standing, Written};
 use gossip_cdn_protocol::log::message::Channel;
 use gossip_cdn_protocol::model::admission::{OwnerKey, Scope};
 use gossip_cdn_protocol::{Command, MemberState};
@@ -19,6 +19,7 @@ fn expulsion(world: &World, key: &OwnerKey, host: usize) -> Command {
     Command::Expel(
         world.id(host),
         key.expel(&world.members(host)[0].member, Scope::Node),
+        Majority::MustRemain,
     )
 }
 

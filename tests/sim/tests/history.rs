@@ -1,6 +1,8 @@
 //! Tests the message history in a small network, while the log is being created and after disks are
 //! copied or restored.
 
+mod leaving;
+
 use std::assert_matches;
 use std::time::Duration;
 

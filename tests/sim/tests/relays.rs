@@ -82,6 +82,22 @@ fn hidden_nodes_take_two_relays_and_survive_the_loss_of_one() {
 }
 
 #[test]
+fn hidden_nodes_leave_a_drained_relay_unless_it_is_their_last() {
+    let mut world = network(4, 2..4, World::close);
+    world.set_copies(0, 1, 3600);
+    world.run_for(seconds(2));
+    world.drain(0, true);
+    world.run_for(seconds(5));
+    assert_eq!([relays(&world, 2), relays(&world, 3)], [[1], [1]]);
+
+    world.crash(0, Unsynced::KeepAll);
+    world.drain(1, true);
+    world.run_for(seconds(15));
+    assert!((2..4).all(|host| relays(&world, host).contains(&1)));
+    assert_eq!(world.failure(), None);
+}
+
+#[test]
 fn neighbours_that_call_each_other_keep_their_relay_while_it_is_down() {
     let mut world = network(3, [], |world| {
         world.close();

@@ -78,6 +78,7 @@ pub(crate) const TABLE: &[Row] = &[
     row::<operators::disks::Disks>(Role::Operator, "disks"),
     row::<operators::drains::Drains>(Role::Operator, "drains"),
     row::<operators::replacement::Replacement>(Role::Operator, "replaced-nodes"),
+    row::<operators::retirements::Retirements>(Role::Operator, "retirements"),
     row::<operators::guests::Guests>(Role::Operator, "guests"),
     row::<operators::backups::Backups>(Role::Operator, "backups"),
     row::<operators::recovery::Recovery>(Role::Operator, "recovery"),

@@ -11,3 +11,4 @@ pub(crate) mod guests;
 pub(crate) mod new_secret;
 pub(crate) mod recovery;
 pub(crate) mod replacement;
+pub(crate) mod retirements;

@@ -230,6 +230,9 @@ impl Ordered {
             self.hand_over_again(now);
         }
         self.last_heard = now;
-        self.election_at = None;
+        // Only this node can propose its epoch, so a busy leader must not put that off for ever.
+        if self.next_epoch.is_none() {
+            self.election_at = None;
+        }
     }
 }

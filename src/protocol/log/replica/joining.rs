@@ -205,6 +205,7 @@ impl Replica {
         let max_voters = self.reconfiguration.max_voters();
         let mut rebuilt = Self::new(self.me, max_voters, world.store, world.now.instant)?;
         rebuilt.fitness = self.fitness;
+        rebuilt.stop_phase = self.stop_phase;
         rebuilt.numbering.cancel_gap();
         *self = rebuilt.with(self.wants_vote, self.tail.retention);
 

@@ -6,7 +6,7 @@ use super::Replica;
 use super::fence::{self, Fence};
 use super::forks::Forks;
 use super::numbering::Numbering;
-use super::voters::Fitness;
+use super::voters::{Fitness, StopPhase};
 use super::writes::Progress;
 use crate::log::causal::{Causal, CausalMemory};
 use crate::log::chain::Link;
@@ -107,6 +107,7 @@ impl Replica {
             leader_hint: None,
             resigns_in_epoch: None,
             fitness: Fitness::Fit,
+            stop_phase: StopPhase::Running,
             departed_voters: BTreeSet::new(),
             wants_vote: true,
             tail,

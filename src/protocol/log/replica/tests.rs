@@ -23,7 +23,7 @@ fn voters_that_cannot_resign_still_give_a_learner_a_vote() {
     // Whichever of the two leads, it wants to resign, and the majority needs it.
     for place in [0, 1] {
         net.with(place, |replica, world, _| {
-            replica.on_reachability(false, true, world.now.instant)
+            replica.on_fitness(false, true, world.now.instant)
         });
     }
 

@@ -1,5 +1,11 @@
 //! Sends the requests that change the set of Paxos voters (reconfiguration). A non-voting node asks
 //! to be promoted, and a voter prepares the next configuration (epoch).
+//!
+//! The leader makes most changes. A voter that leaves makes its own, because only it knows that:
+//!
+//! 1. It resigns only if a live majority remains, and is done when that majority knows of it.
+//! 2. Before it stops, it removes the voters that are down, and then resigns unless it is one of
+//!    [`MIN_VOTERS`]. So nodes that stop one after the other leave a majority to the rest.
 
 use rand::RngExt;
 
@@ -17,12 +23,21 @@ use crate::planted::{Bug, is_planted};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fitness {
     Fit,
-    /// No member has called it yet. It keeps its vote, but does not ask for one.
-    Unproven,
-    /// Some members cannot call it at all, so it gives up its vote.
-    Unreachable,
-    /// It has begun to give up its vote, because it is about to stop.
-    Stopping,
+    /// No member has called it yet, or it is being drained. It keeps its vote, but does not ask for
+    /// one.
+    Doubtful,
+    /// Some members cannot call it at all, or it is drained. It gives up its vote.
+    Unfit,
+}
+
+/// How far a node has come in a clean stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StopPhase {
+    Running,
+    /// It changes the voters so that they can go on without it.
+    HandingOver,
+    /// It may be gone at any moment, so it begins no further change for the sake of its stop.
+    Concluded,
 }
 
 /// Returns how many voters of `epoch` are in `zone`.
@@ -53,18 +68,15 @@ impl Replica {
         voters
     }
 
-    /// Updates whether this node is fit to vote. `is_called` means that other members are known to
-    /// reach it, and `is_unreachable` that some are known to be unable to.
-    pub fn on_reachability(&mut self, is_called: bool, is_unreachable: bool, now: Instant) {
-        if self.fitness == Fitness::Stopping {
-            return;
-        }
-        let fitness = if is_called {
+    /// Updates whether this node may ask for a vote (`is_fit`), and whether it should give up one
+    /// that it has (`is_unfit`).
+    pub fn on_fitness(&mut self, is_fit: bool, is_unfit: bool, now: Instant) {
+        let fitness = if is_unfit {
+            Fitness::Unfit
+        } else if is_fit {
             Fitness::Fit
-        } else if is_unreachable {
-            Fitness::Unreachable
         } else {
-            Fitness::Unproven
+            Fitness::Doubtful
         };
         if self.fitness != fitness {
             self.fitness = fitness;
@@ -72,11 +84,46 @@ impl Replica {
         }
     }
 
-    /// Returns whether this voter should give up its vote.
+    /// Returns the epoch that this voter proposes because it leaves, or `None` if it stays or the
+    /// majority needs it.
+    fn own_change(&self, epoch: &Epoch, network: &dyn Network) -> Option<Epoch> {
+        if self.is_silent() || !self.sees_majority_of(epoch, network) {
+            return None;
+        }
+        let is_stopping = self.stop_phase == StopPhase::HandingOver;
+        let rest = epoch.without(self.me);
+        let can_resign = self.sees_majority_of(&rest, network);
+        let is_stuck = self.fitness == Fitness::Unfit && !can_resign;
+        if (is_stopping || is_stuck)
+            && let Some(voter) = self.absent_voter_to_remove(epoch, network)
+        {
+            return Some(epoch.without(voter));
+        }
+
+        // One of three keeps its vote during a stop. The other two need both their votes either
+        // way, and with the third, the network survives the loss of one of their disks.
+        let resigns_to_stop = is_stopping && epoch.voters.len() != MIN_VOTERS;
+        let resigns = resigns_to_stop || self.should_resign(epoch, network);
+        (resigns && can_resign).then_some(rest)
+    }
+
+    /// Returns a voter that is down, and that a leaving voter removes without the usual delay.
+    ///
+    /// One of three voters is removed only if an operator has stopped or forgotten it. A crash
+    /// never leads to writes that only one disk has.
+    fn absent_voter_to_remove(&self, epoch: &Epoch, network: &dyn Network) -> Option<NodeId> {
+        epoch.others(self.me).into_iter().find(|&voter| {
+            let is_gone_on_purpose =
+                network.has_left(voter) || network.vacated_after(voter).is_some();
+            !network.is_live(voter) && (is_gone_on_purpose || epoch.voters.len() > MIN_VOTERS)
+        })
+    }
+
+    /// Returns whether this voter should give up its vote although it goes on running.
     fn should_resign(&self, epoch: &Epoch, network: &dyn Network) -> bool {
         // A node can have a vote that it does not want: a founder takes its first voters without
         // asking them.
-        if !self.wants_vote || self.fitness == Fitness::Unreachable {
+        if !self.wants_vote || self.fitness == Fitness::Unfit {
             return true;
         }
         // The only other reason is that this node is hidden: reachable only through a relay.
@@ -132,24 +179,30 @@ impl Replica {
         should_change && self.sees_majority_of(epoch, network)
     }
 
-    /// Begins to give up this node's vote before a shutdown, if the number of voters is even.
-    ///
-    /// Going from an even number to the odd one below lowers the majority by one, so the others can
-    /// go on more easily: of two voters, the remaining one can decide alone. Going down from an odd
-    /// number leaves the majority as it is, and only loses this node's vote for when it comes back.
-    pub fn retire(&mut self, world: &World<'_>) {
-        let epoch = self.causal.epoch();
-        let is_even = epoch.voters.len().is_multiple_of(2);
-        let can_reconfigure = !self.is_silent() && self.sees_majority_of(epoch, world.network);
-        if self.is_voter() && is_even && can_reconfigure {
-            self.resigns_in_epoch = Some(epoch.number);
-            self.fitness = Fitness::Stopping;
-            self.reconfigure_at = world.now.instant;
-        }
+    /// Begins to change the voters so that they can go on when this node has stopped.
+    pub fn begin_handover(&mut self, now: Instant) {
+        self.stop_phase = StopPhase::HandingOver;
+        self.reconfigure_at = now;
     }
 
-    /// Returns whether this node has begun to give up its vote and has not finished.
-    pub fn is_retiring(&self) -> bool {
+    /// Returns whether this stopping node is changing the voters, or has a further change to make.
+    pub fn is_handing_over(&self, network: &dyn Network) -> bool {
+        self.is_retiring()
+            || (self.is_voter() && self.own_change(self.causal.epoch(), network).is_some())
+    }
+
+    /// Notes that this node waits no longer for its handover.
+    pub fn end_handover(&mut self) {
+        self.stop_phase = StopPhase::Concluded;
+    }
+
+    /// Returns whether this node votes, or the other voters may still think so.
+    pub fn is_counted_as_voter(&self) -> bool {
+        self.is_voter() || self.is_retiring()
+    }
+
+    /// Returns whether this node has begun a change of its own, and has not finished.
+    pub(super) fn is_retiring(&self) -> bool {
         let Some(last_epoch) = self.resigns_in_epoch else {
             return false;
         };
@@ -164,7 +217,8 @@ impl Replica {
 
     /// Returns whether this node is a learner that has caught up and may ask to become a voter.
     pub(super) fn may_seek_vote(&self) -> bool {
-        let is_willing = self.wants_vote && self.fitness == Fitness::Fit && !self.is_retiring();
+        let is_leaving = self.stop_phase != StopPhase::Running || self.is_retiring();
+        let is_willing = self.wants_vote && self.fitness == Fitness::Fit && !is_leaving;
         let has_caught_up = self.is_synchronised() && self.is_complete();
         let is_learner = !self.is_voter() && !self.causal.epoch().voters.is_empty();
         is_willing && has_caught_up && is_learner
@@ -195,8 +249,10 @@ impl Replica {
         // Do not ask in vain: in a large network, very many learners would do so.
         let leader_hint = self.leader_hint.take();
         let live_voters = self.live_other_voters(epoch, network);
-        let is_voter_down = live_voters.len() < epoch.voters.len();
-        let may_get_vote = has_vacancy || is_voter_down || self.could_balance_zones(epoch, network);
+        let is_voter_leaving = live_voters.len() < epoch.voters.len()
+            || live_voters.iter().any(|voter| network.is_draining(*voter));
+        let may_get_vote =
+            has_vacancy || is_voter_leaving || self.could_balance_zones(epoch, network);
         if !may_get_vote || live_voters.is_empty() {
             return;
         }
@@ -248,11 +304,9 @@ impl Replica {
     /// A voter that resigns proposes no other change. So a leader that held on to an impossible
     /// resignation would block the very changes that restore a live majority without it.
     fn review_resignation(&mut self, epoch: &Epoch, network: &dyn Network) {
-        if self.should_resign(epoch, network)
-            && self.sees_majority_of(&epoch.without(self.me), network)
-        {
+        if self.own_change(epoch, network).is_some() {
             self.resigns_in_epoch = Some(epoch.number);
-        } else if self.is_retiring() && self.fitness != Fitness::Stopping {
+        } else if self.is_retiring() {
             self.resigns_in_epoch = None;
             self.ordered.propose_epoch(None);
         }
@@ -271,6 +325,9 @@ impl Replica {
             |node| world.network.vacated_after(node),
             now,
         );
+        // A learner may have asked for a vote just before its drain began.
+        self.reconfiguration
+            .drop_candidates(|node| world.network.is_draining(node));
 
         if self.reconfigure_at <= now {
             let may_change = self.is_retiring() || self.reconfiguration.is_change_possible();
@@ -286,8 +343,14 @@ impl Replica {
     /// Returns the epoch that should follow `epoch`, or `None` if the voters should stay as they
     /// are.
     fn desired_epoch(&self, world: &World<'_>, epoch: &Epoch) -> Option<Epoch> {
-        let next = if self.is_retiring() {
+        let next = if !self.is_voter() {
+            // This node has resigned, and only seals the epoch without it.
             epoch.without(self.me)
+        } else if let Some(next) = self.own_change(epoch, world.network) {
+            next
+        } else if epoch.is_only(self.me) && self.fitness == Fitness::Unfit {
+            // It can resign only to a successor, even if the network is to have a single voter.
+            epoch.with(self.reconfiguration.best_candidate()?.0)
         } else {
             let zone_of = |node| world.network.zone(node);
             self.reconfiguration
@@ -304,22 +367,25 @@ impl Replica {
     /// messages from earlier epochs. Only then may the next epoch begin.
     fn prepare_next_epoch(&mut self, world: &World<'_>, epoch: &Epoch, out: &mut Vec<Effect>) {
         let Some(next) = self.desired_epoch(world, epoch) else {
+            self.reconfiguration.discard_answers();
             self.ordered.propose_epoch(None);
             return;
         };
-        // Changes are left to a working leader, except this node's own resignation.
+        // Changes are left to a working leader, except those that this node makes to leave.
         if !self.is_retiring() && self.has_other_leader(epoch, world.network) {
+            self.ordered.propose_epoch(None);
             return;
         }
 
         // It takes seconds to notice that a voter is down. So before a live voter is removed, a
         // majority of those that remain must have answered.
         let mut leaving_voters = epoch.voters.difference(&next.voters);
-        let is_sealed = if leaving_voters.any(|voter| is_staying(*voter, self.me, world.network)) {
-            self.reconfiguration.is_sealed_for(epoch, &next)
-        } else {
-            self.reconfiguration.is_sealed(epoch)
-        };
+        let is_sealed =
+            if leaving_voters.any(|voter| *voter == self.me || world.network.is_live(*voter)) {
+                self.reconfiguration.is_sealed_for(epoch, &next)
+            } else {
+                self.reconfiguration.is_sealed(epoch)
+            };
 
         if is_sealed || is_planted(Bug::UnsealedEpoch) {
             self.ordered.propose_epoch(Some(next));

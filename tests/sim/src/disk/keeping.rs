@@ -136,6 +136,7 @@ impl Platter {
         Space {
             given,
             room,
+            has_kept: self.rows.len() > self.cache.len() || !self.shards.is_empty(),
             has_cache: !self.cache.is_empty(),
             has_shards: !self.shards.is_empty(),
             ..Space::default()

@@ -11,6 +11,7 @@
 //!    blocks;
 //! 4. stops responding to those nodes once it knows that the guest has been expelled.
 
+use gossip_cdn_protocol::io::Majority;
 use gossip_cdn_protocol::model::admission::{Enrolment, OwnerKey, Scope};
 use gossip_cdn_protocol::model::fixture::NETWORK;
 use gossip_cdn_protocol::model::owner::{Guest, OwnerId};
@@ -106,7 +107,11 @@ impl World {
         {
             self.ask(
                 0,
-                Command::Expel(member.id, Self::founder().expel(&member, Scope::Owner)),
+                Command::Expel(
+                    member.id,
+                    Self::founder().expel(&member, Scope::Owner),
+                    Majority::MustRemain,
+                ),
             );
         }
     }

@@ -88,9 +88,9 @@ pub(super) fn start_successor(actor: &mut Actor, destroyed: &Node) {
     let disks = actor.draw_disks(&successor);
     actor.add_node(&successor, &disks, &[]);
     watch(actor, &successor);
-    // A node retires the member whose address it has only in a closed network, and only if it needs
-    // no relay. Behind NAT, the same address may be that of another machine.
-    if !actor.swarm.shape.is_closed || needs_relay(actor, &successor) {
+    // A node retires the member whose address it has only if it needs no relay. Behind NAT, the
+    // same address may be that of another machine.
+    if needs_relay(actor, &successor) {
         let line = format!("member forget --yes {}", destroyed.last_id.get());
         actor.insist(&line, |actor| {
             let node = actor.node();
