@@ -125,7 +125,7 @@ export const risk = {
   title: 'Files that lack copies', show: 'Show them', safety: 'Is the data safe?',
   states: { safe: 'Replicated', single: '1 copy', copying: 'Copying', atRisk: 'At risk' },
   lead: 'Nodes replace missing copies by themselves. A file without any copy comes back only with a node that has it, or from a backup.',
-  none: 'All files have their copies.', copies: (number) => (number ? count(number) : 'none'), more: '“gossip-cdn ls --at-risk” lists all of them.',
+  none: 'All files have their copies.', copies: (number, state) => (number ? count(number) : ['lost', 'damaged', 'unavailable'].includes(state) ? state : 'none'), more: '“gossip-cdn ls --at-risk” lists all of them.',
 };
 
 /** Of the views that are loaded on demand, with their other texts. */

@@ -20,7 +20,9 @@ PEER_KEY = "GK" + "1" * 24, "2" * 64
 
 
 def du(*folders):
-    return int(subprocess.run(["du", "-scB1", *folders], capture_output=True).stdout.split()[-2])
+    """Without the file that holds a node's reserve, which is free space."""
+    command = ["du", "-scB1", "--exclude=reserve", *folders]
+    return int(subprocess.run(command, capture_output=True).stdout.split()[-2])
 
 
 class Product:

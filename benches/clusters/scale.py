@@ -60,7 +60,8 @@ def measure(node, count):
     )
     yield (
         "bytes of disk for an object",
-        int(subprocess.check_output(["du", "-sB1", node.data]).split()[0]) / count,
+        int(subprocess.check_output(["du", "-sB1", "--exclude=reserve", node.data]).split()[0])
+        / count,
     )
     node.stop()
     yield "a start after kill -9, s", timed(node.start)[1]

@@ -432,9 +432,8 @@ fn report_of(join: &Join, now: WallTime) -> Report {
         messages: Some(join.messages),
         history: join.log,
         root: Some(join.root.to_string()),
-        unready: None,
-        unwritable: None,
         reported: Some(rfc3339(now)),
+        ..Report::default()
     }
 }
 

@@ -148,8 +148,8 @@ fn advice(listing: Listing, count: usize, absent: &str, recoverable: bool) -> St
     if absent.is_empty() && recoverable {
         return format!(
             "files {condition}: {count}; but they are not known to be lost: a node did not \
-             answer, a disk is offline or fails reads, or damaged copies await their repair. \
-             `gossip-cdn doctor` at each node names the cause"
+             answer or still searches its disks, a disk is offline or fails reads, or damaged \
+             copies await their repair. `gossip-cdn doctor` names the cause"
         );
     }
     if absent.is_empty() {
@@ -159,8 +159,8 @@ fn advice(listing: Listing, count: usize, absent: &str, recoverable: bool) -> St
     }
     format!(
         "files {condition}: {count}; start the nodes that are down, because they may have copies \
-         ({absent}). If they are gone for good, run `gossip-cdn member forget ID`, and then this \
-         command again"
+         ({absent}). If they are gone for good, run `gossip-cdn member forget ID`, and then \
+         `gossip-cdn ls --lost`. Delete no file that is only unavailable"
     )
 }
 

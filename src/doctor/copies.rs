@@ -21,8 +21,9 @@ pub const REPLACE_LOST: &str = "upload the files again, restore a backup as an a
                                        ID`";
 
 /// What to do about a conversion that lacks room.
-pub const MAKE_ROOM: &str = "delete some files, give the full nodes more space, or add a \
-                                    node; the conversion then goes on by itself";
+pub const MAKE_ROOM: &str = "bring back any disk that has failed. If none has, give the full \
+                             nodes more space, add a node, or delete some files; the conversion \
+                             then goes on by itself";
 
 /// Says how much data cannot be converted between whole copies and shards, for lack of room.
 /// Returns `None` if there is none.

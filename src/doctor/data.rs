@@ -43,8 +43,9 @@ fn check_file_counts(health: HealthResponse) -> Finding {
     } else if files.unavailable > 0 {
         let remedy = "start the nodes that are down, because they may have the only copies, \
                       and bring back any disk that is offline or fails reads; `gossip-cdn ls \
-                      --lost` lists the files. If these nodes are gone for good, run \
-                      `gossip-cdn member forget ID --yes`";
+                      --lost` lists the files. A node that has just started or joined may still \
+                      find them on its disks. If nodes are gone for good, run `gossip-cdn member \
+                      forget ID --yes`";
         Finding::fault(CHECK, detail, remedy)
     } else if files.under_replicated > 0 {
         let remedy = "`gossip-cdn ls --at-risk` lists the files. If a node has just joined, \

@@ -11,6 +11,7 @@ mod clocks;
 mod consensus;
 pub mod copies;
 mod data;
+mod disks;
 mod dns;
 mod encryption;
 mod members;
@@ -263,7 +264,7 @@ fn inspect_storage(
     let mut findings = vec![
         storage::check_free_space(status.disk.as_ref()),
         storage::check_damage(&status.damage),
-        storage::check_capacity(placement),
+        storage::check_capacity(status, placement),
     ];
     for (path, disk) in &status.disks.0 {
         findings.push(storage::check_additional_disk(path, disk));
@@ -305,8 +306,9 @@ async fn inspect_network(
     }
 
     findings.extend(members::check(&status.standing, &known));
+    findings.extend(disks::check_failed(&known, &map));
     if let Some(placement) = placement {
-        findings.extend(storage::check_full_members(placement, &known));
+        findings.extend(disks::check_full(placement, &known, &map));
     }
     findings.extend(origins::check_shields(&status.cache, &known));
     findings.extend(clocks::check(&status.time, &known));

@@ -1,6 +1,5 @@
 //! The checks of what the node stores: whether it has room, and whether it has found damage.
 
-use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::{ObjectStoreResponse, PlacementResponse};
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::disks::{DiskResponse, DiskState};
@@ -15,6 +14,16 @@ const LEAST_ROOM: u64 = 1 << 20;
 pub(super) const FREE_DISK: &str = "delete blobs, remove other files from the disk of the data \
                                     folder, or give that folder a larger disk";
 pub(super) const CHECK_DISK: &str = "check the node's disks: one may be failing";
+
+/// Returns the remedy for a lack of room: `remedy`, unless a disk of the node has failed. Deleting
+/// files would not help then.
+pub(super) fn remedy_for_room<'a>(status: &StatusResponse, remedy: &'a str) -> &'a str {
+    if status.disks.failed(status.disk.is_some()).is_empty() {
+        remedy
+    } else {
+        "bring back the disk that the check `disk` names"
+    }
+}
 
 /// Reports the stored files that the node has found damaged. It is a fault while any of them has
 /// not been replaced.
@@ -117,7 +126,10 @@ pub(super) fn check_returned_objects(status: &StatusResponse) -> Option<Finding>
 }
 
 /// Reports how much of its capacity this node uses, and whether it is still moving copies.
-pub(super) fn check_capacity(placement: Option<&PlacementResponse>) -> Finding {
+pub(super) fn check_capacity(
+    status: &StatusResponse,
+    placement: Option<&PlacementResponse>,
+) -> Finding {
     let Some(placement) = placement else {
         return Finding::unknown("copies", "the node does not report its replication status");
     };
@@ -138,6 +150,7 @@ pub(super) fn check_capacity(placement: Option<&PlacementResponse>) -> Finding {
         remedy +=
             "; or abort the uploads that `aws s3api list-multipart-uploads --bucket BUCKET` lists";
     }
+    let remedy = remedy_for_room(status, &remedy);
 
     // With an object store, the capacity is only that of a cache.
     let free = capacity.saturating_sub(used);
@@ -164,39 +177,9 @@ pub(super) fn check_capacity(placement: Option<&PlacementResponse>) -> Finding {
     }
 }
 
-/// Reports the other live nodes that have no room for more copies.
-pub(super) fn check_full_members(
-    placement: &PlacementResponse,
-    known: &Members,
-) -> Option<Finding> {
-    let mut addresses = Vec::new();
-    let mut any_is_own = false;
-    for node in &placement.nodes {
-        if !node.live || !lacks_room(node.space, node.room) {
-            continue;
-        }
-        let mut peers = known.members.iter().filter(|member| !member.is_self);
-        if let Some(member) = peers.find(|member| member.id == node.id) {
-            addresses.push(member.address.as_str());
-            any_is_own |= known.is_own(member);
-        }
-    }
-    if addresses.is_empty() {
-        return None;
-    }
-
-    let detail = format!(
-        "these nodes have no room for copies: {}",
-        addresses.join(", ")
-    );
-    let remedy = "delete blobs, give these nodes more space, or add a node; `gossip-cdn doctor \
-                  --node URL` shows what fills one";
-    Some(Finding::of_others("copies", any_is_own, detail, remedy))
-}
-
 /// Returns whether a node counts as full: its free space is below both [`LEAST_ROOM`] and 1% of its
 /// capacity.
-fn lacks_room(capacity: u64, free: u64) -> bool {
+pub(super) fn lacks_room(capacity: u64, free: u64) -> bool {
     free < LEAST_ROOM.min(capacity / 100)
 }
 
@@ -305,7 +288,12 @@ pub(super) fn check_free_space(disk: Option<&Disk>) -> Finding {
         trash,
     }) = disk
     else {
-        return Finding::unknown("disk", "the node does not report its free space");
+        return Finding::fault(
+            "disk",
+            "the data folder cannot be measured: it was removed, or its disk is gone or fails",
+            "bring back that disk and restart the node, or see \"If a machine is broken\" in \
+             docs/failures.md",
+        );
     };
     let mut detail = format!(
         "data folder: {} free, of which {} are kept for metadata and {} in reserve",
@@ -345,13 +333,25 @@ mod tests {
 
     #[test]
     fn unfinished_uploads_count_for_the_space_and_a_full_node_is_a_fault() {
+        let status = StatusResponse {
+            disk: Some(Disk {
+                free: 0,
+                reserve: 0,
+                headroom: 0,
+                trash: 0,
+            }),
+            ..Default::default()
+        };
         let judged = |kept: u64, unfinished: u64| {
-            check_capacity(Some(&PlacementResponse {
-                space: 1000,
-                kept_bytes: kept + unfinished,
-                unfinished_bytes: unfinished,
-                ..Default::default()
-            }))
+            check_capacity(
+                &status,
+                Some(&PlacementResponse {
+                    space: 1000,
+                    kept_bytes: kept + unfinished,
+                    unfinished_bytes: unfinished,
+                    ..Default::default()
+                }),
+            )
         };
         let verdicts = [
             judged(500, 0),
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_a_fault_and_an_unknown_one_is_not() {
+    fn a_full_disk_is_a_fault_and_so_is_one_that_is_gone() {
         let verdict = |free: u64| {
             check_free_space(Some(&Disk {
                 free: free << 20,
@@ -395,7 +395,7 @@ mod tests {
                 Verdict::Fine
             ]
         );
-        assert_eq!(check_free_space(None).verdict, Verdict::Unknown);
+        assert_eq!(check_free_space(None).verdict, Verdict::Fault);
     }
 
     #[test]

@@ -4,6 +4,7 @@ use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_schema::status::{StatusResponse, UploadQueue};
 
 use super::Finding;
+use super::storage::remedy_for_room;
 
 const CHECK: &str = "uploads";
 
@@ -22,8 +23,11 @@ pub(super) fn check(status: &StatusResponse) -> Option<Finding> {
         Some(_) => Finding::fault(
             CHECK,
             "none of the node's disks takes uploads",
-            "delete blobs, or give the node more space; the checks `disk` and `copies` say what is \
-             full or has failed",
+            remedy_for_room(
+                status,
+                "delete blobs, or give the node more space; the checks `disk` and `copies` say \
+                 what is full",
+            ),
         ),
         None => check_queue(status.upload_queue),
     })

@@ -146,6 +146,11 @@ pub trait Store {
         Ok(BTreeMap::new())
     }
 
+    /// Whether the store knows every file on its disks. If not, it may have a piece of any block.
+    fn knows_all_files(&self) -> bool {
+        true
+    }
+
     /// Whether a block is the file of a shard. A client may have uploaded the same bytes.
     fn is_shard(&self, hash: ContentHash) -> Result<bool, StoreError>;
 
@@ -191,8 +196,8 @@ pub trait Store {
     /// not, the node accepts only deletions from other nodes.
     fn has_room(&self, records: usize) -> bool;
 
-    /// Whether half of the reserve is still free. The log may use the other half, so that a full
-    /// network can delete.
+    /// Whether the log has room. It may use a part of the reserve, so that a full network can read
+    /// and delete.
     fn has_room_for_log(&self) -> bool;
 
     /// Whether the disk cannot keep up with the writes. If so, records from others wait for a later

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::headers::etag_of;
+use crate::health::Safety;
 use crate::links::link_of;
 use crate::time::rfc3339;
 
@@ -69,6 +70,9 @@ pub struct BlobResponse {
     /// `?copies`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub copies: Option<usize>,
+    /// The state of its copies. Present only in the list of the files that lack some.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub state: Option<Safety>,
 }
 
 /// A page of blobs.
@@ -220,6 +224,7 @@ impl BlobResponse {
             encrypted: payload.is_some_and(Payload::is_encrypted),
             until: None,
             copies: None,
+            state: None,
         }
     }
 

@@ -26,6 +26,25 @@ pub struct HealthResponse {
     pub partial: bool,
 }
 
+/// The state of a file's copies, from the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Safety {
+    /// It has all its copies.
+    Replicated,
+    /// It is new, and has some of its copies.
+    Copying,
+    /// It has too few copies on the nodes that answer.
+    UnderReplicated,
+    /// No node that answers has it, but another member may, or a disk that fails or is still being
+    /// searched.
+    Unavailable,
+    /// It has no intact copy. Its damaged pieces are kept, and their intact ranges are served.
+    Damaged,
+    /// No member has it.
+    Lost,
+}
+
 /// The blobs and objects of the network, by the state of their copies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FileCounts {
@@ -35,8 +54,8 @@ pub struct FileCounts {
     pub copying: u64,
     /// Older files that have too few copies on the nodes that answer.
     pub under_replicated: u64,
-    /// Files without a copy on the nodes that answer. Another member, or a disk that is offline or
-    /// fails reads, may still have one.
+    /// Files without a copy on the nodes that answer. Another member, or a disk that is offline,
+    /// fails reads or is still being searched, may have one.
     pub unavailable: u64,
     /// Files without an intact copy. Their damaged pieces are kept, and their good parts are
     /// served.
@@ -66,12 +85,12 @@ pub struct Storage {
 /// A page of the blobs and objects that lack copies.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct AtRiskPage {
-    /// The blobs and objects, each with its number of copies.
+    /// The blobs and objects, each with its number of copies and its state.
     pub blobs: Vec<BlobResponse>,
     /// The ids of the members that are down but not forgotten. They may have further copies.
     pub absent: Vec<String>,
     /// Whether a file of this page has no known copy, but is not lost: a member has not answered, a
-    /// disk is offline or fails reads, or damaged pieces are left.
+    /// disk is offline, fails reads or is still being searched, or damaged pieces are left.
     pub recoverable: bool,
     /// The cursor for the next page, or null on the last page. Any page may be empty.
     pub next: Option<String>,

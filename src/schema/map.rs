@@ -1,12 +1,15 @@
 //! Response types of `GET /-/network`, which describes the members and their recent gossip. Nodes
 //! and bootstrap nodes (discovery servers) use the same format.
 
+use std::collections::BTreeMap;
+
 use gossip_cdn_model::{Member, NodeId, WallTime};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
 use crate::members::MemberStatus;
+use crate::status::disks::DiskState;
 use crate::status::readiness::Unreadiness;
 use crate::time::rfc3339;
 
@@ -86,6 +89,13 @@ pub struct Report {
     pub unready: Option<Unreadiness>,
     /// Why the member's disks or connections keep it from taking uploads, or null if they do not.
     pub unwritable: Option<Unreadiness>,
+    /// The disks that the member cannot use, by their paths. Absent if it has reported none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(required = false)]
+    pub failed_disks: BTreeMap<String, DiskState>,
+    /// Whether the member has yet to find out which files its disks have. A bootstrap node does not
+    /// know it.
+    pub searching_disks: Option<bool>,
     /// When the member sent this report (RFC 3339).
     pub reported: Option<String>,
 }

@@ -159,6 +159,10 @@ pub struct StatusResponse {
     /// The disks besides the data folder.
     #[serde(default)]
     pub disks: disks::DisksResponse,
+    /// Whether the node has yet to find out which files its disks have, as after its start or the
+    /// loss of its data folder. No file counts as lost meanwhile.
+    #[serde(default)]
+    pub searching_disks: bool,
 }
 
 /// The state of a background job.

@@ -22,12 +22,13 @@ use futures_util::TryStreamExt as _;
 use gossip_cdn_platform::threads;
 use gossip_cdn_protocol::model::layout::NetworkSettings;
 use gossip_cdn_protocol::{MemberState, NodeId, WallTime};
+pub use gossip_cdn_schema::health::Safety;
 use gossip_cdn_schema::health::{FileCounts, Storage};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-pub use self::files::{CheckedFile, CheckedPage, FileChecker, Safety};
+pub use self::files::{CheckedFile, CheckedPage, FileChecker};
 use crate::Error;
 use crate::readiness::Indicators;
 

@@ -34,6 +34,7 @@ use redb::{
 use trim::Marks;
 
 use super::folder::faults::{Faults, Operation};
+use super::space::ballast::Ballast;
 
 /// The database of a store, which can be closed and opened again.
 pub(super) struct Database {
@@ -45,11 +46,17 @@ pub(super) struct Database {
     pub(super) health: Arc<Health>,
     pub(super) marks: Marks,
     faults: Faults,
+    ballast: Arc<Ballast>,
 }
 
 impl Database {
     /// Creates a handle that has no open database yet.
-    pub(super) fn new(cache_bytes: usize, health: Arc<Health>, faults: Faults) -> Self {
+    pub(super) fn new(
+        cache_bytes: usize,
+        health: Arc<Health>,
+        faults: Faults,
+        ballast: Arc<Ballast>,
+    ) -> Self {
         Self {
             database: RwLock::default(),
             cache_bytes,
@@ -57,6 +64,7 @@ impl Database {
             health,
             marks: Marks::default(),
             faults,
+            ballast,
         }
     }
 
@@ -115,6 +123,7 @@ impl Database {
             health: Arc::clone(&self.health),
             marks,
             faults,
+            ballast: Arc::clone(&self.ballast),
         })
     }
 
@@ -200,6 +209,7 @@ struct DatabaseFile {
     health: Arc<Health>,
     marks: Marks,
     faults: Faults,
+    ballast: Arc<Ballast>,
 }
 
 impl DatabaseFile {
@@ -212,15 +222,22 @@ impl DatabaseFile {
         Ok(act(file).inspect_err(|error| self.health.on_io_error(error))?)
     }
 
-    /// Runs `act` through [`Self::with_file`], unless a test makes `operation` fail.
+    /// Runs `act` through [`Self::with_file`], unless a test makes `operation` fail. A write or a
+    /// resize that finds the disk full gets room from the ballast.
     fn perform(
         &self,
         operation: Operation<'_>,
-        act: impl FnOnce(&File) -> io::Result<()>,
+        mut act: impl FnMut(&File) -> io::Result<()>,
     ) -> Result<(), BackendError> {
         self.with_file(|file| {
             self.faults.inject(&self.path, file, operation)?;
-            act(file)
+            match operation {
+                Operation::Write(..) | Operation::Resize => {
+                    self.ballast.write_with_room(|| act(file))
+                }
+                // A failed sync is never repeated: the system may have dropped the pages.
+                Operation::Read | Operation::Sync => act(file),
+            }
         })
     }
 }

@@ -18,6 +18,7 @@
 //! - [`removal`]: the one function that unlinks block files
 //! - `marker`, `probe`: how a disk is recognised, and when it counts as offline or read-only
 //! - `setup`: the list of disks at the start, and adding and removing a disk
+//! - `unlisted`: whether the disks may have files that the database has yet to learn of
 //! - `upkeep`, `chores`: background work: noticing files that are gone, deleting strays, emptying a
 //!   disk
 
@@ -34,6 +35,7 @@ pub(crate) mod shelves;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod unlisted;
 pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
@@ -157,6 +159,8 @@ pub(crate) struct Disks {
     /// Whether the node has all records of its network, so that it knows which inherited files are
     /// needed.
     has_all_records: AtomicBool,
+    /// Whether records may still come that refer to the files of an earlier store.
+    expects_records: AtomicBool,
     serial: AtomicU64,
     /// The lot that picks the disk of the next file, as a fraction of 2^64.
     next_lot: AtomicU64,
@@ -172,6 +176,7 @@ impl Disks {
             unmarked: Mutex::default(),
             changing: Mutex::default(),
             has_all_records: AtomicBool::new(false),
+            expects_records: AtomicBool::new(true),
             serial: AtomicU64::new(first_serial),
             next_lot: AtomicU64::new(0),
         }

@@ -9,6 +9,7 @@
 //! store.sums       a checksum for each page of the database
 //! store.unchecked  present from a repair of the checksums until all records were checked
 //! journal          the write-ahead log: commits that are not yet durable in store.redb
+//! reserve          holds room for the database on a full disk: see `space::ballast`
 //! blocks/          large blocks, unless the node has further disks: see `disks::shelves`
 //! disks.json       the further disks, if the node ever had any
 //! damaged-*/       a damaged database, and the block files that were not needed again
@@ -53,6 +54,7 @@ use crate::database::checked::sums_path;
 use crate::disks::disk::Disk;
 use crate::disks::removal::{Reason, Removal};
 use crate::disks::shelves::remove;
+use crate::space::ballast::Ballast;
 
 const FORMAT_FILE: &str = "store.json";
 
@@ -207,6 +209,9 @@ pub(super) struct Folder {
     /// The folder as a place for block files.
     pub(super) disk: Arc<Disk>,
     pub(super) faults: Faults,
+    pub(super) ballast: Arc<Ballast>,
+    /// Whether it had a store that was [set aside](set_aside) when it was opened.
+    pub(super) has_set_aside: bool,
     /// Held while a file that was [set aside](set_aside) is adopted, so that no other transfer
     /// fetches it meanwhile.
     adopting: tokio::sync::Mutex<()>,
@@ -229,6 +234,8 @@ impl Folder {
             dir: dir.to_owned(),
             disk: Disk::of_folder(dir, faults.clone()),
             faults,
+            ballast: Arc::new(Ballast::open(dir)),
+            has_set_aside: set_aside::last(dir).is_some(),
             adopting: tokio::sync::Mutex::default(),
             _lock: lock,
         };

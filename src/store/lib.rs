@@ -360,13 +360,15 @@ impl Usage {
 pub struct FileSystem {
     /// The total size in bytes.
     pub size: u64,
-    /// Bytes free, the reserve and the headroom included.
+    /// Bytes free, the reserve, the ballast and the headroom included.
     pub free: u64,
     /// Bytes that records and messages leave free.
     pub reserve: u64,
     /// Bytes above the reserve that blocks leave free for records and messages. Zero if there is no
     /// reserve.
     pub headroom: u64,
+    /// Bytes of the reserve that a file holds, so that other programs cannot take them.
+    pub ballast: u64,
 }
 
 /// A period in which no queued request is lost. It ends when the store fails and is opened again.
@@ -506,7 +508,8 @@ impl Store {
     }
 
     /// Returns whether the store failed because the disk was full, and too little is free to reopen
-    /// it. Reopening needs as much as the reserve, but at least 1 MiB and at most 64 MiB.
+    /// it. Unless some ballast is left to release, reopening needs as much as the reserve, but at
+    /// least 1 MiB and at most 64 MiB.
     pub fn is_too_full(&self) -> bool {
         let ran_out_of_room = self.degraded().is_some_and(|degraded| degraded.no_room);
         if !ran_out_of_room {
@@ -515,7 +518,7 @@ impl Store {
         let Ok(disk) = self.file_system() else {
             return false;
         };
-        disk.free < disk.reserve.clamp(REOPEN_FREE_MIN, REOPEN_FREE_MAX)
+        disk.ballast == 0 && disk.free < disk.reserve.clamp(REOPEN_FREE_MIN, REOPEN_FREE_MAX)
     }
 
     /// Returns how often the store has failed since the start, and how often it was reopened.

@@ -61,6 +61,10 @@ use super::writer::committer::{Committer, unlink};
 use super::writer::queue::{Queue, Request};
 use super::{Identity, OpenError, Options, Shared, Usage, catch_corruption, log};
 
+/// How many bytes of the ballast are released for each attempt to reopen a store that has found its
+/// disk full. A guess: a commit of the greatest size.
+const ROOM_TO_REOPEN: u64 = 4 << 20;
+
 /// The state of an open store, and what its writer needs.
 type Opened = (Arc<Shared>, mpsc::Receiver<Request>, Committer);
 
@@ -89,7 +93,8 @@ fn try_open(
     secrets::check_file(dir, &options)?;
     let folder = Folder::open(dir, &options.cluster, faults.clone())?;
     let to_open_error = |error| open_error(dir, &health, error);
-    let database = Database::new(options.cache_bytes, Arc::clone(&health), faults);
+    let ballast = Arc::clone(&folder.ballast);
+    let database = Database::new(options.cache_bytes, Arc::clone(&health), faults, ballast);
     let hasher = ItemHasher::new(&options.cluster);
 
     // Recover the last commit. redb panics on some kinds of damage, hence `catch_corruption`.
@@ -255,6 +260,10 @@ pub(super) fn reopen(shared: &Shared) -> Result<Journal, Error> {
         ..
     } = shared;
     database.close();
+    // Some file systems report a full disk only at a sync, or need room to overwrite the journal.
+    if database.health.degraded().is_some_and(|why| why.no_room) {
+        folder.ballast.release(ROOM_TO_REOPEN);
+    }
     triage_if_due(folder, database, hasher)?;
     // After a failed sync, the page cache may hold writes that never reached the disk.
     for path in [

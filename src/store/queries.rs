@@ -273,6 +273,10 @@ impl gossip_cdn_protocol::Store for Store {
         reading(|| self.shared.suspect_pieces(block))
     }
 
+    fn knows_all_files(&self) -> bool {
+        !self.may_have_unlisted_files()
+    }
+
     fn is_shard(&self, hash: ContentHash) -> Result<bool, StoreError> {
         reading(|| self.shared.view()?.has(tables::SHARD_FILES, &hash.0))
     }

@@ -18,6 +18,7 @@
 //! 8. The [trash](crate::trash) counts as free space too. It gives way after the cache, and the
 //!    cache gets only the room that the trash leaves.
 
+pub(crate) mod ballast;
 pub(crate) mod reserve;
 pub(crate) mod shortage;
 

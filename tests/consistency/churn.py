@@ -56,7 +56,7 @@ def cycle(node, numbers, create=put):
 
 
 def size(node):
-    return int(subprocess.run(["du", "-sB1", node.data], capture_output=True).stdout.split()[0])
+    return int(subprocess.run(["du", "-sB1", "--exclude=reserve", node.data], capture_output=True).stdout.split()[0])
 
 
 def await_equal(nodes, blobs, seconds):

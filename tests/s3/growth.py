@@ -96,7 +96,7 @@ def read(connection):
 
 def folder_size(node):
     """The length of all files, which is at least the room that they take."""
-    return int(subprocess.run(["du", "-sb", node.data], capture_output=True).stdout.split()[0])
+    return int(subprocess.run(["du", "-sb", "--exclude=reserve", node.data], capture_output=True).stdout.split()[0])
 
 
 def traffic():

@@ -15,6 +15,8 @@ def pack(folder, archive):
     for journal in folder.rglob("journal"):
         subprocess.run(["fallocate", "--dig-holes", journal], check=True)
     options = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
+    # That file only holds room on the disk.
+    options.append("--exclude=reserve")
     content = subprocess.check_output(["tar", "--create", "--file=-", *options, "--directory", folder, "."])
     compressed = lzma.compress(content, preset=9)
     expect(len(compressed) < MAX_BYTES, f"the archive would have {len(compressed)} bytes")

@@ -14,7 +14,7 @@ export function riskView(place) {
   const body = h('section', { className: 'card' }, general.loading);
   place.append(h('h1', null, texts.title), h('p', { className: 'lead' }, texts.lead), body);
   const row = (blob) => h('tr', null, h('th', { scope: 'row' }, h('a', { href: fileLink(blob.id) }, called(blob))),
-    h('td', { className: 'number' }, size(blob.size)), h('td', { className: `number strong ${blob.copies ? 'warn' : 'dead'}` }, texts.copies(blob.copies)));
+    h('td', { className: 'number' }, size(blob.size)), h('td', { className: `number strong ${blob.copies ? 'warn' : 'dead'}` }, texts.copies(blob.copies, blob.state)));
 
   async function load() {
     const found = [];

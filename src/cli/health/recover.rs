@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_schema::members::RecoveryResponse;
+use gossip_cdn_schema::map::Map;
+use gossip_cdn_schema::members::{MemberStatus, RecoveryResponse};
 use gossip_cdn_schema::status::readiness::{ReadinessProblem, Unreadiness};
 
 use crate::client::{Client, collect, explain};
@@ -20,6 +21,10 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long to wait for a majority of the new voters.
 const MAJORITY_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often to ask whether the nodes still search their disks. They report no more often.
+const SEARCH_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait for the end of that search. After that, its files are listed as unavailable.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
@@ -32,7 +37,8 @@ pub struct RecoverArgs {
     connection: Connection,
 }
 
-/// Prints what a recovery can cost. With `--yes`, performs it and lists the files that are lost.
+/// Prints what a recovery can cost. With `--yes`, performs it and lists the files that no live
+/// node has.
 ///
 /// A recovery starts a new history (replicated log) among the live nodes, after a majority of the
 /// voters was lost.
@@ -59,6 +65,7 @@ pub(crate) async fn run(screen: &Screen, arguments: RecoverArgs) -> Outcome {
         "recovered: the live nodes use the new history {}, and accept writes again",
         printable(&answer.history.unwrap_or_default())
     ));
+    await_searches(screen, &client).await?;
     let lost_files = health::print(screen, &client, Listing::Lost).await?;
     if lost_files == 0 {
         screen.note("every blob and object that the live nodes know has its content");
@@ -106,6 +113,32 @@ async fn await_majority(client: &Client) -> Result<(), CommandError> {
             }
         }
     }
+}
+
+/// Waits while some file is unavailable and a live node may yet find it. A node that has lost its
+/// data folder recognises the files on its other disks only after the recovery.
+async fn await_searches(screen: &Screen, client: &Client) -> Result<(), CommandError> {
+    let deadline = tokio::time::Instant::now() + SEARCH_TIMEOUT;
+    let mut has_announced = false;
+    while tokio::time::Instant::now() < deadline {
+        let map: Map = client.json("/-/network").await?;
+        let is_searching = map.nodes.iter().any(|node| {
+            node.member.state == MemberStatus::Alive && node.report.searching_disks != Some(false)
+        });
+        if !is_searching {
+            break;
+        }
+        let files = health::ask(screen, client).await?.files;
+        if files.is_some_and(|files| files.unavailable == 0) {
+            break;
+        }
+        if !has_announced {
+            has_announced = true;
+            screen.note("waiting for the nodes to search their disks for files");
+        }
+        tokio::time::sleep(SEARCH_POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Checks that the node can reach a majority of the voters, by asking whether it is ready for

@@ -1,6 +1,7 @@
 //! Shows blobs as the rows of a table.
 
 use gossip_cdn_schema::blobs::BlobResponse;
+use gossip_cdn_schema::health::Safety;
 
 use super::{bytes, titled_table, to_the_second};
 
@@ -11,10 +12,14 @@ pub(crate) fn rows<'a>(
 ) -> String {
     let mut rows = Vec::new();
     for blob in blobs {
-        let copies = match blob.copies {
-            None => String::new(),
-            Some(1) => "1 copy".to_owned(),
-            Some(count) => format!("{count} copies"),
+        let copies = match (blob.state, blob.copies) {
+            // "0 copies" would read as a loss, which only the state can tell.
+            (Some(Safety::Unavailable), _) => "unavailable".to_owned(),
+            (Some(Safety::Damaged), _) => "damaged".to_owned(),
+            (Some(Safety::Lost), _) => "lost".to_owned(),
+            (_, None) => String::new(),
+            (_, Some(1)) => "1 copy".to_owned(),
+            (_, Some(count)) => format!("{count} copies"),
         };
         let mut row = vec![
             blob.id.clone(),

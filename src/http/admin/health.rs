@@ -163,6 +163,7 @@ pub(crate) async fn at_risk(
             let mut blob =
                 BlobResponse::new(&base_url, file.blob, file.version, Some(&payload), now);
             blob.copies = Some(file.copies);
+            blob.state = Some(file.safety);
             blobs.push(blob);
         }
         cursor = page.next;

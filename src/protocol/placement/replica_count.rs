@@ -14,7 +14,7 @@ use crate::model::error::StoreError;
 use crate::model::ids::{ContentHash, NodeId};
 use crate::model::layout::code::{Piece, Shard};
 use crate::model::layout::holdings::Holdings;
-use crate::model::layout::{CopyCounts, Redundancy};
+use crate::model::layout::{CopyCounts, Redundancy, SuspectCause};
 use crate::model::member::MemberState;
 use crate::model::owner::OwnerId;
 use crate::store::{Missing, Store};
@@ -88,6 +88,20 @@ pub(super) fn holdings_in(
     holdings
 }
 
+/// Returns why this node may have a piece of a block that does not count: the gravest cause. A disk
+/// whose files are not all known yet is treated like one that is offline.
+fn own_suspicion(
+    records: &Records<impl Store>,
+    hash: ContentHash,
+) -> Result<Option<SuspectCause>, StoreError> {
+    let store = records.store();
+    let cause = store.suspects(hash)?.into_values().max();
+    if cause.is_none() && !store.knows_all_files() && !records.holds(hash)? {
+        return Ok(Some(SuspectCause::Offline));
+    }
+    Ok(cause)
+}
+
 impl Placement {
     /// Begins a replica count: asks peers which of these blocks they keep. `client` is `None` for
     /// the count of a repair round.
@@ -154,7 +168,7 @@ impl Placement {
             if !answer.hashes.contains(&hash) && records.holds(hash)? {
                 answer.cached.insert(hash);
             }
-            if let Some(cause) = records.store().suspects(hash)?.into_values().max() {
+            if let Some(cause) = own_suspicion(records, hash)? {
                 answer.suspects.insert(hash, cause);
             }
         }
@@ -234,7 +248,7 @@ impl Placement {
             .0
             .iter()
             .any(|(_, piece)| piece.shard().map(Shard::code) != code);
-        let own_suspects = cx.records.store().suspects(hash)?.into_values();
+        let own_cause = own_suspicion(cx.records, hash)?;
         let other_suspects = count
             .answers
             .values()
@@ -245,7 +259,7 @@ impl Placement {
             is_cached,
             is_converting: has_piece_of_other_code,
             is_stalled: has_piece_of_other_code && self.lacks_room(block.block(), code, &holdings),
-            suspect: own_suspects.chain(other_suspects).max(),
+            suspect: other_suspects.max().max(own_cause),
         })
     }
 

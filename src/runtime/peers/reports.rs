@@ -6,8 +6,8 @@
 //! 1. Polling has a rate limit: at most one round starts per `PAUSE`, no matter how many clients
 //!    are watching. A round polls at most `AT_ONCE` members, least recently polled first, and times
 //!    out after `TIMEOUT`.
-//! 2. A report contains only numbers and short identifiers. It is accepted only from the member
-//!    that it describes.
+//! 2. A report contains only numbers, short identifiers and the paths of failed disks. It is
+//!    accepted only from the member that it describes.
 //! 3. Reports of nodes that are no longer members are dropped.
 
 use std::collections::BTreeMap;
@@ -21,9 +21,11 @@ use gossip_cdn_protocol::model::summary::Root;
 use gossip_cdn_protocol::wire::Program;
 use gossip_cdn_protocol::{Member, MemberState, NodeId};
 use gossip_cdn_schema::map::Report;
+use gossip_cdn_schema::status::disks::DisksResponse;
 use gossip_cdn_schema::status::readiness::Unreadiness;
 use parking_lot::Mutex;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -136,6 +138,11 @@ struct Status {
     epoch: EpochStatus,
     unready: Option<Unreadiness>,
     unwritable: Option<Unreadiness>,
+    disk: Option<IgnoredAny>,
+    #[serde(default)]
+    disks: DisksResponse,
+    #[serde(default)]
+    searching_disks: bool,
 }
 
 #[derive(Deserialize)]
@@ -155,6 +162,8 @@ pub(super) fn report_of(id: NodeId, json: &[u8]) -> Option<Report> {
     if status.id != id || !status.program.is_plain() {
         return None;
     }
+    let mut failed_disks = status.disks.failed(status.disk.is_some());
+    failed_disks.retain(|path, _| !path.contains(char::is_control));
     Some(Report {
         name: status.name.filter(|name| is_node_name(name)),
         version: Some(status.program.version),
@@ -168,6 +177,8 @@ pub(super) fn report_of(id: NodeId, json: &[u8]) -> Option<Report> {
         root: Some(status.root.to_string()),
         unready: status.unready,
         unwritable: status.unwritable,
+        failed_disks,
+        searching_disks: Some(status.searching_disks),
         reported: None,
     })
 }

@@ -58,6 +58,26 @@ pub enum DiskState {
     Unmarked,
 }
 
+impl DisksResponse {
+    /// Returns the disks that the node cannot use, by their paths. Unless `has_data_folder`, which
+    /// says that the node can measure that folder's file system, its disk is among them.
+    pub fn failed(&self, has_data_folder: bool) -> BTreeMap<String, DiskState> {
+        let mut failed = BTreeMap::new();
+        if !has_data_folder {
+            failed.insert("(data folder)".to_owned(), DiskState::Offline);
+        }
+        for (path, disk) in &self.0 {
+            match disk.state {
+                DiskState::Online | DiskState::Emptying => {}
+                DiskState::ReadOnly | DiskState::Offline | DiskState::Unmarked => {
+                    failed.insert(path.clone(), disk.state);
+                }
+            }
+        }
+        failed
+    }
+}
+
 impl DiskResponse {
     /// Returns whether the folder may be a mount point whose disk is not mounted. If it has a size
     /// limit, the operator means to share the root file system.

@@ -1,6 +1,7 @@
 //! Lists, adds and removes the disks of this node.
 
 use gossip_cdn_platform::threads::spawn_blocking;
+use gossip_cdn_protocol::Node;
 use gossip_cdn_runtime::driver::Handle;
 use gossip_cdn_schema::status::disks::{DiskArgument, DiskResponse, DiskState, DisksResponse};
 pub use gossip_cdn_store::Addition;
@@ -68,15 +69,37 @@ pub fn setting(disk: &DiskArgument) -> DiskSetting {
     }
 }
 
-/// Waits until the node has all records of its network, and then lets the store clean up after an
-/// earlier node.
-///
-/// The store may then delete the inherited files that no record refers to. It also adopts the
-/// shards that were set aside with a damaged store, if a record needs them.
+/// Lets the store search the files of an earlier node whenever no more records are expected. Ends
+/// when the node has all records of its network: only then may the store delete the inherited files
+/// that no record refers to.
 pub async fn release_inherited_files(store: Store, driver: Handle) {
-    until(&driver, |node, _| node.has_all_records()).await;
+    loop {
+        until(&driver, |node, _| {
+            node.has_all_records() || is_own_source(node)
+        })
+        .await;
+        if driver
+            .look(|node, _| node.has_all_records())
+            .await
+            .unwrap_or(false)
+        {
+            break;
+        }
+        store.search_inherited_files().await;
+        until(&driver, |node, _| {
+            node.has_all_records() || !is_own_source(node)
+        })
+        .await;
+        store.expect_records();
+    }
     store.on_all_records();
-    store.adopt_shards().await;
+    store.search_inherited_files().await;
+}
+
+/// Returns whether a node has nobody to catch up from: it is alone, or the only voter.
+fn is_own_source(node: &Node<Store>) -> bool {
+    let log = node.log();
+    !node.has_other_members() || (log.is_only_voter() && log.is_complete())
 }
 
 /// Converts the store's report on a disk to the disk's path and its entry in the API's response.

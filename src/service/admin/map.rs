@@ -68,6 +68,8 @@ fn own_report(service: &Service, status: &Status, unready: Option<Unreadiness>) 
         root: Some(status.root.to_string()),
         unready,
         unwritable: service.obstacle_to_uploads().map(|(state, _)| state),
+        failed_disks: service.disks().failed(service.store.file_system().is_ok()),
+        searching_disks: Some(service.store.is_searching_disks()),
         reported: None,
     }
 }

@@ -125,6 +125,7 @@ impl Service {
             jobs: surroundings.jobs,
             misbehaviour,
             disks: self.disks(),
+            searching_disks: self.store.is_searching_disks(),
             disk: self.store.file_system().ok().map(|disk| Disk {
                 free: disk.free,
                 reserve: disk.reserve,

@@ -5,7 +5,8 @@
 //!
 //! 1. A file is lost only if every member that is not forgotten has denied having it, twice. A
 //!    block that moves between two nodes can escape one count. A suspect piece, such as one on an
-//!    offline disk, does not count as a denial.
+//!    offline disk, does not count as a denial. Neither does the answer of a node that has yet to
+//!    find out which files its disks have.
 //! 2. A file that is overwritten or deleted during the check is not reported, because its old bytes
 //!    may be gone.
 //! 3. For the same reason, a node whose records may be outdated checks nothing.
@@ -22,7 +23,7 @@ use gossip_cdn_protocol::model::owner::OwnerId;
 use gossip_cdn_protocol::wire::MAX_COUNTED;
 use gossip_cdn_protocol::{BlobId, Payload, Record, Store as _, Version, VersionId};
 use gossip_cdn_runtime::driver::Handle;
-use gossip_cdn_schema::health::Storage;
+use gossip_cdn_schema::health::{Safety, Storage};
 use gossip_cdn_store::Store;
 
 use crate::Error;
@@ -39,23 +40,6 @@ const RECOUNT_DELAY: Duration = Duration::from_millis(100);
 const PAGES_AT_ONCE: usize = 8;
 /// Every erasure code that `doctor` may suggest applies to a block of at least this many bytes.
 const MIN_CODABLE_SIZE: u64 = 512 << 10;
-
-/// The state of a file's copies, from the best to the worst.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Safety {
-    /// It has all its copies.
-    Replicated,
-    /// It is new, and has some of its copies.
-    Copying,
-    /// It has too few copies on the nodes that answer.
-    UnderReplicated,
-    /// No node that answers has it, but another member or a failing disk may.
-    Unavailable,
-    /// It has no intact copy. Its damaged pieces are kept, and their intact ranges are served.
-    Damaged,
-    /// No member has it.
-    Lost,
-}
 
 /// A blob or object, and its copies.
 #[derive(Debug, Clone)]

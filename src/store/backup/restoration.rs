@@ -374,7 +374,8 @@ fn load_dump(
     is_local: bool,
 ) -> Result<Vec<ListedBlock>, Error> {
     folder.remove_database()?;
-    let db = Database::new(CACHE, Arc::default(), Faults::default())
+    let ballast = Arc::clone(&folder.ballast);
+    let db = Database::new(CACHE, Arc::default(), Faults::default(), ballast)
         .open(&folder.temporary_database())?;
     opening::change(&db, Durability::Immediate, |transaction| {
         tables::make(transaction)?;

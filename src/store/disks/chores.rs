@@ -12,6 +12,9 @@ pub(crate) struct Chores {
     pub(crate) needs_check: bool,
     /// Whether it was compared since it came online.
     pub(crate) is_checked: bool,
+    /// Whether the database lists all its needed files: see [`super::unlisted`]. Unlike
+    /// `is_checked`, this stays set during the checks that only look for files that are gone.
+    pub(super) are_files_known: bool,
     /// What its folder of blocks looked like then.
     pub(super) fingerprint: Option<Fingerprint>,
     /// Files that have become strays. Bounded by the writes of one turn, and by the guards.
@@ -29,6 +32,7 @@ impl Default for Chores {
         Self {
             needs_check: true,
             is_checked: false,
+            are_files_known: false,
             fingerprint: None,
             strays: BTreeSet::new(),
             may_have_files: true,

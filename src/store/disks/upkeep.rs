@@ -72,6 +72,7 @@ fn start_turn(shared: Arc<Shared>, disk: Arc<Disk>, sampled_byte: u8) -> JoinHan
 async fn take_turn(shared: &Arc<Shared>, disk: &Arc<Disk>, sampled_byte: u8) {
     if !disk.is_further() {
         shared.probe_data_folder().await;
+        shared.refill_ballast().await;
     }
     let retry_at = disk.chores.lock().retry_at;
     let are_chores_due = retry_at.is_none_or(|time| time <= Instant::now());
@@ -163,6 +164,10 @@ async fn check_if_changed(
     let mut chores = disk.chores.lock();
     chores.fingerprint = Some(fingerprint);
     chores.is_checked = true;
+    // A check that was requested meanwhile may find files that this one did not recognise.
+    if !chores.needs_check {
+        chores.are_files_known = true;
+    }
     Ok(())
 }
 

@@ -8,7 +8,7 @@
 //! 2. The new store imports the records and small blocks whose checksums hold, but no votes,
 //!    members or keys. It imports nothing unless the old one shows that it was in the same network.
 //! 3. It takes a large block out of that folder as soon as it needs it; a damaged one as a
-//!    suspect. It takes the shards after the import, and again when it has all records.
+//!    suspect. It searches that folder after the import, and again when it has all records.
 //! 4. After a crash, the move and the import go on at the next start.
 //! 5. The import skips what is damaged, but fails if the disk returns an error, which may pass. The
 //!    node does not run before the import has ended, so that old records never arrive late.
@@ -331,7 +331,7 @@ impl Store {
                     marker.display()
                 ))
             })?;
-            self.adopt_shards().await;
+            self.adopt_set_aside().await;
             tracing::info!(
                 records,
                 from = %folder.display(),
@@ -411,9 +411,9 @@ impl Store {
         Ok(())
     }
 
-    /// Searches the damaged stores that were set aside (moved out of the way) for shards of blocks
-    /// that a record refers to by now, and moves those shards into this store.
-    pub async fn adopt_shards(&self) {
+    /// Searches the damaged stores that were set aside (moved out of the way) for the copies and
+    /// shards of blocks that a record refers to by now, and moves those files into this store.
+    pub(crate) async fn adopt_set_aside(&self) {
         let shared = &self.shared;
         let listing = shared.run_blocking(|shared| {
             let folders = folders(&shared.folder.dir);
@@ -428,8 +428,12 @@ impl Store {
             let files = shared.run_blocking(move |_| Ok(block_files(&shelf)));
             for (hash, path) in files.await.unwrap_or_default() {
                 let disk = Arc::clone(&shared.folder.disk);
-                let listed = shards::list_by_label(shared, hash, move || disk.open(path));
-                if listed.await.unwrap_or(false) {
+                let lookup = shared.run_reading(move |shared| shared.view()?.lacks(hash));
+                let is_needed = lookup.await.unwrap_or(false)
+                    || shards::list_by_label(shared, hash, move || disk.open(path))
+                        .await
+                        .unwrap_or(false);
+                if is_needed {
                     self.adopt(hash).await;
                 }
             }
@@ -515,7 +519,24 @@ mod tests {
 
     use super::*;
     use crate::disks::direct::PAGE;
-    use crate::fixture::{Fixture, blob, content, copy_dir, options, write};
+    use crate::fixture::{Fixture, blob, content, copy_dir, noise, options, write};
+
+    #[tokio::test]
+    async fn a_file_that_was_set_aside_is_taken_when_its_record_has_come_from_another_node() {
+        let bytes = noise(100_000, 1);
+        let record = write(&Record::default(), 1, 5, content(&bytes, None));
+        let old = Fixture::new();
+        let _stored = old.upload(&bytes).await;
+        let new = Fixture::new();
+        let folder = new.dir().join("damaged-1/blocks");
+        fs::create_dir_all(&folder).unwrap();
+        copy_dir(&old.dir().join("blocks"), &folder);
+
+        new.persist(&[(blob(1), &record)]).await;
+        assert_eq!(new.bytes(ContentHash::of(&bytes)), None);
+        new.store.search_inherited_files().await;
+        assert_eq!(new.bytes(ContentHash::of(&bytes)), Some(bytes));
+    }
 
     #[tokio::test]
     async fn an_import_that_meets_an_error_of_the_disk_is_repeated() {

@@ -330,7 +330,7 @@ async fn a_shard_that_was_set_aside_is_taken_when_its_record_has_come_from_anoth
     fs::create_dir_all(&aside).unwrap();
     copy_dir(&damaged.dir().join("blocks"), &aside);
     for has_record in [false, true] {
-        fixture.store.adopt_shards().await;
+        fixture.store.adopt_set_aside().await;
         assert_eq!(coded.is_at(&fixture), has_record);
         replace(&fixture, 1, content(&coded.bytes, None)).await;
     }
@@ -351,7 +351,7 @@ async fn a_shard_that_was_set_aside_is_taken_although_its_tree_is_cut_off() {
         fs::create_dir_all(aside.parent().unwrap()).unwrap();
         fs::write(aside, [&shard[..], &noise(rest_of_tree, 2)].concat()).unwrap();
 
-        fixture.store.adopt_shards().await;
+        fixture.store.adopt_set_aside().await;
         assert!(coded.is_at(&fixture), "{rest_of_tree}");
     }
 }

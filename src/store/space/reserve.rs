@@ -8,7 +8,9 @@
 //!    already has.
 //! 3. The log of ordered writes may use half of the reserve, because a node cannot skip a part of
 //!    it. The other half is for deletes and for the node's own bookkeeping.
-//! 4. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space
+//! 4. Other programs cannot take the part of the reserve that the [`ballast`] holds. While there is
+//!    one, the log may use all of the reserve except half of the ballast's size.
+//! 5. If a write fails anyway, the store is degraded (read-only). The runtime reopens it when space
 //!    is available again.
 //!
 //! Bytes that are on their way to the disk count as written. All this is about the data folder; a
@@ -16,10 +18,13 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use gossip_cdn_platform::file::{Space, space};
+use gossip_cdn_platform::host;
 
+use super::ballast;
 use crate::disks::file::TempFile;
 use crate::{FileSystem, Reserve, Shared};
 
@@ -69,12 +74,22 @@ impl FileSystem {
             free,
             reserve,
             headroom: if reserve > 0 { headroom(size) } else { 0 },
+            ballast: 0,
         })
     }
 
     /// Returns the bytes that blocks must leave free: the reserve and the headroom.
     pub(crate) fn unavailable_to_blocks(self) -> u64 {
         self.reserve.saturating_add(self.headroom)
+    }
+
+    /// Returns the bytes that the log must leave free.
+    fn unavailable_to_log(self) -> u64 {
+        if self.ballast > 0 {
+            ballast::full_size(self.reserve) / 2
+        } else {
+            self.reserve / 2
+        }
     }
 }
 
@@ -92,9 +107,31 @@ impl Drop for Reservation<'_> {
 }
 
 impl Shared {
-    /// The file system of the data folder.
+    /// The file system of the data folder. The ballast counts as free.
     pub(crate) fn file_system(&self) -> io::Result<FileSystem> {
-        FileSystem::of(&self.folder.dir, self.options.reserve)
+        let disk = FileSystem::of(&self.folder.dir, self.options.reserve)?;
+        let ballast = self.folder.ballast.held();
+        Ok(FileSystem {
+            free: disk.free.saturating_add(ballast),
+            ballast,
+            ..disk
+        })
+    }
+
+    /// Creates the ballast, or gives it back what it has released, as far as there is room.
+    pub(crate) async fn refill_ballast(self: &Arc<Self>) {
+        // A simulated disk has the free space that its test sets, whatever its files hold.
+        if host::is_simulated() {
+            return;
+        }
+        let refill = self.run_blocking(|shared| {
+            let disk = FileSystem::of(&shared.folder.dir, shared.options.reserve)?;
+            let size = ballast::full_size(disk.reserve);
+            shared.folder.ballast.resize(size, disk.free)
+        });
+        if let Err(error) = refill.await {
+            tracing::debug!(%error, "cannot hold the reserve as a file");
+        }
     }
 
     /// Returns whether `bytes` more of blocks would leave the reserve and the headroom free. Bytes
@@ -171,9 +208,9 @@ impl Shared {
         has_room
     }
 
-    /// Returns whether more than half of the reserve is still free.
+    /// Returns whether the log has not used up its part of the reserve.
     pub(crate) fn has_room_for_log(&self) -> bool {
-        self.free_beyond(|disk| disk.reserve / 2) > 0
+        self.free_beyond(FileSystem::unavailable_to_log) > 0
     }
 
     /// Returns whether the disk has little or no room for blocks.

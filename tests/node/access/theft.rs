@@ -188,6 +188,7 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
         "blocks",
         "uploads",
         "lock",
+        "reserve",
         "traffic.redb",
     ];
     let _world = virtual_time();

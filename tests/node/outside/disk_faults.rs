@@ -2,8 +2,10 @@
 //! creates.
 
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::Command;
 
+use gossip_cdn_cluster::peers::{Peers, await_whole};
 use gossip_cdn_cluster::{Node, Start, eventually, node_binary, noise};
 
 use crate::replication::transfers::{NARROW, Road, SIZE, bytes, counted, holds};
@@ -44,6 +46,25 @@ fn fill(node: &Node, size: usize) -> Vec<(String, Vec<u8>)> {
         ));
     }
     unreachable!("a disk ends")
+}
+
+/// Takes all free space on a node's disk, as another program does. Returns the file that has it.
+fn take_free_space(node: &Node) -> PathBuf {
+    let path = node.folder().join("other-program");
+    let file = std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(&path);
+    let mut file = file.unwrap();
+    let bytes = vec![1; MIB];
+    while file.write_all(&bytes).is_ok() {}
+    path
+}
+
+/// Returns how many bytes of its reserve a node holds as a file.
+fn held_reserve(node: &Node) -> u64 {
+    let file = node.folder().join("reserve");
+    file.metadata().map_or(0, |metadata| metadata.len())
 }
 
 fn check(node: &Node, stored: &[(String, Vec<u8>)]) {
@@ -152,8 +173,7 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
     check(&node, &stored);
     assert_eq!(node.get("/healthz").text(), "ok\n");
     stored.extend(fill(&node, 256 << 10));
-    let ballast = node.folder().join("ballast");
-    std::fs::write(&ballast, vec![1; 16 * MIB]).unwrap();
+    let ballast = take_free_space(&node);
     // The node serves and deletes what it has. Records of other nodes wait, and messages are
     // refused.
     node.post_with("/-/messages", &[("content-type", "text/plain")], b"a")
@@ -182,6 +202,74 @@ fn a_disk_at_its_reserve_takes_nothing_new_and_goes_on_giving_and_deleting() {
             .find(|line| line.starts_with("gossip_cdn_store_faults_total")),
         Some("gossip_cdn_store_faults_total 0")
     );
+}
+
+/// Another program fills the disks of the first `full` of three nodes, and takes every byte that
+/// becomes free there.
+fn reads_and_deletes_go_on(full: usize) {
+    /// 5 % of a disk.
+    const RESERVE: u64 = 4 << 20;
+    let peers = Peers::of(3);
+    let nodes = Vec::from_iter((0..3).map(|index| {
+        Node::start_with(Start {
+            disk: Some("80m".to_owned()),
+            ..peers.settings(index, &[])
+        })
+    }));
+    await_whole(&nodes);
+    let files = Vec::from_iter((0..30).map(|seed| {
+        let size = if seed % 5 == 0 { 200_000 } else { 1000 };
+        (format!("/app/{seed}"), noise(size, 2 * seed))
+    }));
+    for (path, bytes) in &files {
+        assert_eq!(nodes[2].write(path, bytes).status, 201);
+    }
+    eventually("all nodes have all files, and hold their reserves", || {
+        let is_settled =
+            |node: &Node| held_reserve(node) == RESERVE && node.status()["wanted"] == 0;
+        nodes.iter().all(is_settled)
+    });
+
+    let fill = || Vec::from_iter(nodes[..full].iter().map(take_free_space));
+    let fillers = fill();
+    assert_eq!(nodes[0].write("/app/new", b"new").status, 507);
+    for ((path, bytes), deleter) in files.iter().zip(nodes.iter().cycle()) {
+        for node in &nodes {
+            let answer = node.read(path);
+            assert!(answer.body == *bytes, "{path}: {}", answer.text());
+        }
+        let deleted = deleter.as_admin("DELETE", path);
+        assert_eq!(deleted.status, 204, "{path}: {}", deleted.text());
+        for node in &nodes {
+            assert_eq!(node.read(path).status, 410, "{path}");
+        }
+        fill();
+    }
+    assert!(held_reserve(&nodes[0]) < RESERVE, "the database has grown");
+
+    for filler in fillers {
+        std::fs::remove_file(filler).unwrap();
+    }
+    for node in &nodes {
+        eventually("the node holds its reserve again", || {
+            held_reserve(node) == RESERVE
+        });
+        eventually("it takes uploads again", || {
+            node.write("/app/new", b"new").status < 300
+        });
+        let metrics = node.read("/metrics").text();
+        assert!(metrics.contains("\ngossip_cdn_store_faults_total 0\n"));
+    }
+}
+
+#[test]
+fn reads_and_deletes_go_on_while_another_program_fills_two_of_three_disks() {
+    reads_and_deletes_go_on(2);
+}
+
+#[test]
+fn reads_and_deletes_go_on_while_another_program_fills_all_disks() {
+    reads_and_deletes_go_on(3);
 }
 
 /// Fills the disk of a node without a reserve. The node fails in the next commit that needs room,

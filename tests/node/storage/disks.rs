@@ -1,6 +1,7 @@
 //! Tests nodes with several disks. Real mounts, and disks that hang, are in
 //! `tests/consistency/disks.py`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -131,6 +132,165 @@ fn a_node_that_has_lost_only_its_data_folder_joins_again_and_fetches_none_of_its
             .all(|(path, bytes)| nodes[0].read(path).body == *bytes)
     );
     assert_eq!(nodes[0].status()["transfers"]["block_bytes_received"], 0);
+}
+
+/// Three equal nodes with a disk each, and with these `settings`. Every disk has some of the files.
+fn network_on_disks(disks: &[String; 3], settings: &[&str]) -> (Vec<Node>, Vec<(String, Vec<u8>)>) {
+    let peers = Peers::of(3);
+    let start = |index: usize| Node::start_with(peers.settings(index, &["--disk", &disks[index]]));
+    let nodes = Vec::from_iter((0..3).map(start));
+    await_whole(&nodes);
+    let words = [&["data", "settings", "--yes"], settings].concat();
+    eventually("all nodes have offered their space", || {
+        nodes[0].placement("nodes").as_array().unwrap().len() == 3
+    });
+    run(at(&nodes[0]), &words).expect(0);
+    eventually("all nodes have them", || {
+        let has_them = |node: &Node| {
+            run(at(node), &["data", "settings"])
+                .text()
+                .contains(settings[0])
+        };
+        nodes.iter().all(has_them)
+    });
+    let files =
+        Vec::from_iter((0..9).map(|seed| (format!("/app/{seed}"), noise(300_000, 2 * seed))));
+    for (path, bytes) in &files {
+        assert_eq!(nodes[1].write(path, bytes).status, 201);
+    }
+    eventually("the files are placed", || {
+        nodes.iter().all(|node| node.placement("open") == 0)
+            && disks.iter().all(|disk| !block_files(disk).is_empty())
+    });
+    (nodes, files)
+}
+
+/// Two of three nodes lose their data folders, and start again on their disks.
+fn a_recovery_lists_none_of_the_files_on_old_disks(settings: &[&str]) {
+    let _world = virtual_time();
+    let (_parent, disks) = folders::<3>();
+    let (mut nodes, files) = network_on_disks(&disks, settings);
+    nodes[1..].iter_mut().for_each(Node::lose_disk);
+    nodes[1..].iter_mut().for_each(Node::restart);
+    let survivor = &nodes[0];
+    eventually("the new nodes have joined", || {
+        let members = survivor.read("/-/members").text();
+        nodes[1..].iter().all(|node| {
+            let status = node.read("/-/status");
+            status.status == 200 && members.contains(status.json()["id"].as_str().unwrap())
+        })
+    });
+
+    let recovered = run(at(survivor), &["data", "recover", "--yes"]).expect(0);
+    assert_eq!(recovered.text(), "", "{}", recovered.said);
+    for (path, bytes) in &files {
+        assert!(survivor.read(path).body == *bytes, "{path}");
+    }
+}
+
+#[test]
+fn a_recovery_after_two_lost_data_folders_waits_for_the_copies_on_their_disks() {
+    a_recovery_lists_none_of_the_files_on_old_disks(&["copies=1"]);
+}
+
+#[test]
+fn a_recovery_after_two_lost_data_folders_waits_for_the_shards_on_their_disks() {
+    a_recovery_lists_none_of_the_files_on_old_disks(&["code=2+1", "copies=2"]);
+}
+
+#[test]
+fn a_node_that_has_lost_its_data_folder_lets_no_node_call_the_files_on_its_disk_lost() {
+    let _world = virtual_time();
+    let (_parent, disks) = folders::<3>();
+    let (mut nodes, _) = network_on_disks(&disks, &["copies=1"]);
+    let old_id = nodes[2].id().to_owned();
+    nodes[2].lose_disk();
+    // Nobody else could have its files once it is forgotten.
+    eventually("the old node is forgotten", || {
+        nodes[0]
+            .as_admin("DELETE", &format!("/-/members/{old_id}"))
+            .status
+            == 204
+    });
+    let states = |node: &Node| {
+        let page = node.read("/-/health/files?lost").json();
+        let blobs = page["blobs"].as_array().unwrap().iter();
+        BTreeSet::from_iter(blobs.map(|blob| blob["state"].as_str().unwrap().to_owned()))
+    };
+    assert_eq!(states(&nodes[0]), BTreeSet::from(["lost".to_owned()]));
+
+    // The new node cannot search its disk, because that fails all reads.
+    nodes[2].restart();
+    nodes[2].machine().fail_reads(Path::new(&disks[2]));
+    eventually("the new node has joined", || {
+        nodes[2].get("/readyz").status == 200 && nodes[0].status()["live_members"] == 3
+    });
+    assert_eq!(
+        states(&nodes[0]),
+        BTreeSet::from(["unavailable".to_owned()])
+    );
+    let listed = run(at(&nodes[0]), &["ls", "--lost"]).expect(0);
+    assert!(listed.text().contains(" unavailable ") && !listed.said.contains("delete them"));
+
+    nodes[2].machine().repair_disks();
+    eventually("it finds them", || {
+        let states = states(&nodes[0]);
+        assert!(!states.contains("lost"));
+        states.is_empty()
+    });
+}
+
+#[test]
+fn doctor_at_another_node_names_a_disk_that_is_gone_and_advises_no_deletion() {
+    let _world = virtual_time();
+    let (_parent, disks) = folders::<3>();
+    let (nodes, _) = network_on_disks(&disks, &["copies=3"]);
+    // This one is stored in the database, so the node still offers some space, but has no room.
+    nodes[0].write("/app/small", &noise(10_000, 1));
+    let away = format!("{}.away", disks[2]);
+    fs::rename(&disks[2], &away).unwrap();
+    eventually("the others know that it has no room", || {
+        let offers = nodes[0].placement("nodes");
+        let mut offers = offers.as_array().unwrap().iter();
+        offers.any(|offer| offer["id"] == nodes[2].id() && offer["room"] == 0)
+    });
+
+    let named = format!(
+        "the disk {} of the node at {} is offline",
+        disks[2],
+        at(&nodes[2])
+    );
+    let report = run(at(&nodes[0]), &["doctor"]).expect(1).text().to_owned();
+    assert!(report.contains(&named), "{report}");
+    let own_report = run(at(&nodes[2]), &["doctor"]).expect(1).text().to_owned();
+    for report in [report, own_report] {
+        assert!(
+            !report.contains("delete") && !report.contains("no room"),
+            "{report}"
+        );
+    }
+
+    fs::rename(&away, &disks[2]).unwrap();
+    eventually("doctor is content", || {
+        !run(at(&nodes[0]), &["doctor"])
+            .lines()
+            .iter()
+            .any(|line| line.starts_with("fault"))
+    });
+}
+
+#[test]
+fn doctor_at_another_node_names_the_disk_of_a_data_folder_that_is_gone() {
+    let _world = virtual_time();
+    let nodes = Peers::of(3).start_all();
+    assert_eq!(nodes[0].write("/app/small", &noise(10_000, 1)).status, 201);
+    fs::rename(&nodes[2].data, nodes[2].data.with_extension("away")).unwrap();
+    let report = run(at(&nodes[0]), &["doctor"]).expect(1).text().to_owned();
+    let named = format!("the disk (data folder) of the node at {}", at(&nodes[2]));
+    assert!(
+        report.contains(&named) && !report.contains("delete"),
+        "{report}"
+    );
 }
 
 #[test]
