@@ -9,6 +9,7 @@
 //! | [`registry`] | the member list, without I/O |
 //! | [`disk`] | the registry on disk |
 //! | [`network`] | the state that all requests share |
+//! | `strangers` | the refusal of public addresses |
 //! | [`routes`], [`views`], [`events`], [`page`], [`metrics`] | the HTTP API and the web page |
 //!
 //! Proposal 0006 gives the reasons for this design.
@@ -44,6 +45,7 @@ pub mod network;
 pub mod page;
 pub mod registry;
 pub mod routes;
+mod strangers;
 pub mod views;
 
 /// How often the bootstrap node expires silent members.
@@ -73,6 +75,10 @@ pub struct Config {
     /// repeated
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
+    /// Let anybody on the Internet join the network and list its members [default: only members,
+    /// private addresses and this machine's subnets]
+    #[arg(long)]
+    pub open: bool,
 }
 
 impl Config {
@@ -83,6 +89,7 @@ impl Config {
             data: data.into(),
             cluster: "gossip-cdn".to_owned(),
             hosts: Vec::new(),
+            open: false,
         }
     }
 }
@@ -173,6 +180,8 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         hosts: Hosts::new(config.hosts),
         origins: Origins::default(),
     });
+    let vicinity = (!config.open).then(|| strangers::vicinity(Arc::clone(&network)));
+    let vicinity = Data::new(vicinity);
     let build_app = move || {
         let (app, api) = App::new()
             .into_utoipa_app()
@@ -180,6 +189,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
             .configure(routes::configure(&context))
             .split_for_parts();
         app.app_data(guards.clone())
+            .app_data(vicinity.clone())
             .app_data(Data::new(endpoints::Document::new(&api)))
             .app_data(Data::new(problem::Routes::new(
                 endpoints::routes(&api),
@@ -189,6 +199,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(request::head_as_get))
             .wrap(from_fn(guard::keep_out))
+            .wrap(from_fn(strangers::turn_away))
             .wrap(from_fn(request::observe))
     };
     let settings = serve::Settings {

@@ -155,6 +155,13 @@ impl Network {
         }
     }
 
+    /// Returns whether the node `id` is registered, alive or not.
+    pub fn knows(&self, id: NodeId) -> bool {
+        self.listings()
+            .iter()
+            .any(|listing| listing.member.id == id)
+    }
+
     /// Lists all members, in the order of their ids.
     pub fn listings(&self) -> Vec<Listing> {
         let now = self.clock.now().instant;

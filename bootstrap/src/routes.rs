@@ -30,6 +30,7 @@ use crate::metrics::Metrics;
 use crate::network::Network;
 use crate::page;
 use crate::registry::JoinOutcome;
+use crate::strangers;
 use crate::views::{self, Members};
 
 /// Largest body of a claim, in bytes: [`MAX_EXCHANGED`] ids of 39 bytes, and the fields around
@@ -97,6 +98,11 @@ pub fn configure(context: &Context) -> impl Fn(&mut ServiceConfig<'_>) {
             content_type = "application/problem+json"
         ),
         (
+            status = 403,
+            description = "The node is no member, and calls from a public address",
+            content_type = "application/problem+json"
+        ),
+        (
             status = 409,
             description = "The node belongs to another cluster",
             content_type = "application/problem+json"
@@ -133,6 +139,11 @@ pub async fn join(
     };
 
     let id = join.member.id;
+    if let Err(problem) = strangers::check_claim(&request, &context.network, id) {
+        context.metrics.refused(problem.kind());
+        return Err(problem);
+    }
+
     let address = join.member.address.clone();
     let incarnation = join.member.incarnation;
     let (outcome, mut response) = context.network.join(join);

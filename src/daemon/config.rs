@@ -19,6 +19,8 @@ mod join;
 mod lan;
 mod limits;
 mod minio_volume;
+mod openness;
+pub(crate) mod paths;
 mod peers;
 mod rates;
 mod remote_tier;
@@ -49,6 +51,7 @@ use self::checks::check_names;
 pub use self::demo::DemoConfig;
 pub use self::flags::NodeArgs;
 pub use self::lan::LanSetting;
+pub use self::openness::{OldBlobs, Openness};
 pub use self::remote_tier::{Provider, RemoteTierConfig};
 pub use self::root_key::{ConfiguredKey, ROOT_KEY_HELP};
 pub use self::secret::Secrets;
@@ -132,6 +135,17 @@ pub struct NodeConfig {
     pub allow_origin: Vec<String>,
     /// The key that locks the node.
     pub key: Option<ConfiguredKey>,
+    /// A key of Amazon's in the AWS variables. It counts only if it is the root key already.
+    pub amazon_key: Option<ConfiguredKey>,
+    /// Whether the node may start without the root key of its last start.
+    pub drops_root_key: bool,
+    /// To whom the operator has opened the node, if `--open` is set.
+    pub open: Option<Openness>,
+    /// What becomes of the blobs of an open network that is locked, if the operator has said so.
+    pub old_blobs: Option<OldBlobs>,
+    /// The empty keys and unknown variables, each with its fault. They may have been meant to lock
+    /// the node.
+    pub suspect_settings: Vec<String>,
     /// The buckets that S3 clients need not create.
     pub buckets: Vec<String>,
     /// Whether the buckets that this node creates ignore ACLs.
@@ -205,21 +219,27 @@ impl NodeConfig {
     /// `flags` holds both flags and variables. `is_on_command_line` gets the name of one of its
     /// fields, and returns whether that value came from a flag.
     pub fn resolve(
-        flags: NodeArgs,
+        mut flags: NodeArgs,
         is_on_command_line: impl Fn(&str) -> bool,
     ) -> Result<Self, ConfigError> {
+        if let Some(path) = &mut flags.config {
+            *path = paths::file("--config", path, paths::current_folder())?;
+        }
         let file = match &flags.config {
             Some(path) => flags::read_file(path)?,
             None => NodeArgs::default(),
         };
-        let args = flags.clone().merge(file.clone());
+        let mut args = flags.clone().merge(file.clone());
+        let misplaced_data = paths::resolve(&mut args, &flags)?;
 
         let remote_tier = args.remote_tier.as_deref().map(RemoteTierConfig::new);
         let remote_tier = remote_tier.transpose()?;
-        let key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
-        let join = args.join.as_deref().map(join::read);
+        let mut key = root_key::find(&flags.key_variables, &file, remote_tier.is_some())?;
+        let join_base = paths::base(&flags, flags.join.as_ref());
+        let join = args.join.as_ref().map(|given| join::read(given, join_base));
         let secrets = secret::find(&flags.secret_variables, &file)?;
-        let warnings = warnings::find(&flags, &is_on_command_line, &file, key.is_some());
+        let mut warnings = warnings::find(&flags, &is_on_command_line, &file, key.is_some());
+        warnings.extend(misplaced_data);
         let bootstraps = bootstraps::read(&flags, &is_on_command_line, &file)?;
         let rates = rates::read(&args.rate)?;
         let dns = dns::read(&args, rates.dns)?;
@@ -251,7 +271,12 @@ impl NodeConfig {
             voters: limits::voters(&args)?,
             votes: !args.no_vote,
             allow_origin: args.allow_origin.iter().map(|url| trim_url(url)).collect(),
+            amazon_key: key.take_if(|key| key.is_of_amazon()),
             key,
+            drops_root_key: args.drop_root_key,
+            open: args.open,
+            old_blobs: args.old_blobs,
+            suspect_settings: warnings::suspect_settings(&args),
             buckets: bucket_names(&args.s3_bucket),
             ignore_acls: args.ignore_acls,
             public_blobs: args.public_blobs,
@@ -294,6 +319,17 @@ impl NodeConfig {
     /// any case.
     pub fn locks(&self) -> bool {
         self.key.is_some() || self.closed || self.join.is_some() || self.secrets.is_some()
+    }
+
+    /// Returns whether `--open` asks for an open node.
+    pub(crate) fn asks_to_be_open(&self) -> bool {
+        matches!(self.open, Some(Openness::Local | Openness::Public))
+    }
+
+    /// Returns whether the operator has chosen an address that other machines may reach.
+    pub(crate) fn listens_beyond_loopback(&self) -> bool {
+        self.listen
+            .is_some_and(|listen| !listen.ip().to_canonical().is_loopback())
     }
 
     /// Returns the data folder of a node that listens on `port`.
@@ -430,9 +466,11 @@ pub struct BootstrapConfig {
 }
 
 impl BootstrapConfig {
-    /// Checks the names by the rules for nodes.
-    pub fn check(&self) -> Result<(), ConfigError> {
-        check_names(&self.node.cluster, &self.node.hosts)
+    /// Checks the names, and resolves the path of the data folder, by the rules for nodes.
+    pub fn resolve(mut self) -> Result<Self, ConfigError> {
+        check_names(&self.node.cluster, &self.node.hosts)?;
+        self.node.data = paths::folder(self.node.data)?;
+        Ok(self)
     }
 }
 
@@ -684,6 +722,14 @@ mod tests {
             ("--name a/b", "--name"),
             ("--peers a/b", "--peers"),
             ("--peers a --closed", "--closed"),
+            ("--open --closed", "--open"),
+            ("--open=world", "--open"),
+            ("--old-blobs some", "--old-blobs"),
+            ("--data d\r", "--data"),
+            ("--data $HOME/d", "--data"),
+            ("--data \"/d\"", "--data"),
+            ("--data ~ada/d", "--data"),
+            ("--tls-cert c\r --tls-key k", "--tls-cert"),
             ("--secret x", "unexpected argument"),
             ("--bootstrap https://a", "--bootstrap"),
             ("--bootstrap 10.0.0.1:7700", "--bootstrap"),
@@ -743,6 +789,23 @@ mod tests {
                 .unwrap_err()
                 .contains("--cluster")
         );
+    }
+
+    #[test]
+    fn a_path_counts_from_the_file_that_has_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let here = |name| folder.path().join(name);
+        let toml = "data = 'd'\ntls_cert = 'c'\ntls_key = 'k'\ndns = '127.0.0.1'\n\
+                    geo_database = '/g'\njoin = 'invitation'\n";
+        std::fs::write(here("node.toml"), toml).unwrap();
+        std::fs::write(here("invitation"), "gcdn1x").unwrap();
+        let line = format!("--config {} --tls-key own", here("node.toml").display());
+        let config = resolve(&line).unwrap();
+        assert_eq!(config.data, Some(here("d")));
+        assert_eq!(config.certificate, Some((here("c"), "own".into())));
+        assert_eq!(config.dns.geo_database, Some("/g".into()));
+        assert_eq!(config.join, Some(join::read("gcdn1x", folder.path())));
+        assert!(with_file("data = ''", "").unwrap_err().contains("is empty"));
     }
 
     #[test]

@@ -5,19 +5,22 @@
 //! | the network secret and peers | joins their network, or founds one with them (`founding`) |
 //! | an invitation | joins that network |
 //! | a secret without peers, a root key, or `--closed` | founds a closed network alone |
-//! | none of these | is open |
+//! | none of these | is open, if that is on purpose (`openness`) |
 //!
 //! 1. A folder of a closed network stays in that network. The configuration decides which key of
 //!    that network counts.
 //! 2. A node with a root key or a secret never runs in an open network.
 //! 3. Only `--closed` and an invitation move a folder out of an open network. A root key does not,
-//!    because it may be in the environment by accident, and the move cannot be undone.
+//!    because it may be in the environment by accident, and the move cannot be undone. A folder
+//!    with files also takes `--old-blobs`, because their links would stop working.
 //! 4. A folder does not count as new for founding if the node's disks have files (`disks`).
 //! 5. With a secret that does not open the folder, the node stops and changes nothing, unless the
 //!    members of its network have that secret (`rejoining`).
 
 mod disks;
 mod founding;
+mod neighbours;
+pub(crate) mod openness;
 mod rejoining;
 mod repair;
 pub(crate) mod second_network;
@@ -51,6 +54,18 @@ struct Opening<'a> {
     fresh_key: [u8; 32],
     /// With a secret, `fresh_key` follows from this: see [`Waiting::key`].
     seed: ContentHash,
+}
+
+/// Fails if the data folder `dir` is new, and its node would be open or found a network by
+/// accident. Creates nothing.
+pub(super) fn check_if_new(config: &NodeConfig, dir: &Path) -> Result<(), StartError> {
+    if !Store::is_new(dir) {
+        return Ok(());
+    }
+    if config.founds_if_empty() {
+        neighbours::check_before_founding(config, dir)?;
+    }
+    openness::check_new(config)
 }
 
 /// Opens the store in the data folder `dir`. If its database is damaged, tries to set it aside and
@@ -147,6 +162,7 @@ impl Opening<'_> {
             entry,
             trash: TrashPeriod::USUAL,
             refuses_open_folder: has_key_or_secret && !may_leave_open_network,
+            refuses_open_files: may_leave_open_network && config.old_blobs.is_none(),
             folder_keys: config.folder_keys(),
             set_aside_keys_in: None,
         };
@@ -161,6 +177,9 @@ impl Opening<'_> {
                 .set_state(JoinState::TakingOver { old_ids: vec![] })?;
         }
         self.state_file.create_if_missing()?;
+        if Store::is_new(self.dir) {
+            openness::mark_as_new(self.dir)?;
+        }
         let (store, writer) = open_store(config, self.dir, options).await?;
         self.end_waiting(&store.identity())?;
         Ok((store, writer))
@@ -265,6 +284,11 @@ async fn open_store(
             "{source} locks this node, but {error}; choose an empty folder with --data, or remove \
              the key to stay open, or start once with --closed (or with the command from \
              `gossip-cdn invite`) to move this node and its data into a closed network"
+        ))),
+        Err(error @ OpenError::OpenFiles) => Err(StartError::Config(format!(
+            "{error}, and once the node is locked, their links answer 401; add --old-blobs public \
+             to keep the blobs outside buckets readable by everybody, or --old-blobs private to \
+             end their links. Either way, a bucket is private until `gossip-cdn bucket public`"
         ))),
         opened => Ok(opened?),
     }

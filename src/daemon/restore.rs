@@ -33,6 +33,8 @@ use gossip_cdn_store::{
     DiskSetting, Imported, NewKeys, OpenError, Restoration, Snapshot, Store, make_dir,
 };
 
+use crate::config::paths;
+use crate::enrolment::openness;
 use crate::enrolment::state_file::{DRAFT_NAME, StateFile, is_backup, is_state_lost};
 use crate::{acme, archive};
 
@@ -51,7 +53,12 @@ pub struct RestoreArgs {
     #[arg(value_name = "BACKUP", required_unless_present = "in_place")]
     pub backup: Option<PathBuf>,
     /// Data folder of the restored node; it must be new or empty
-    #[arg(long, value_name = "DIR", env = "GOSSIP_CDN_DATA")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "GOSSIP_CDN_DATA",
+        value_parser = paths::folder_parser()
+    )]
     pub data: PathBuf,
     /// Put the large files on this disk, as the node's --disk does; may be given several times
     #[arg(long, value_name = "PATH[=SIZE]", conflicts_with = "in_place")]
@@ -279,7 +286,7 @@ fn draft_setting_keys_aside(
     folder_keys: &FolderKeys,
     old_id: NodeId,
 ) -> Result<Draft, RestoreError> {
-    let aside = data.join(format!("old-keys-{old_id}"));
+    let aside = old_keys_folder(data, old_id);
     let new_keys = NewKeys {
         set_aside_keys_in: Some(aside.clone()),
         ..new_keys(folder_keys)?
@@ -302,6 +309,11 @@ fn draft_setting_keys_aside(
         )],
         damaged: 0,
     })
+}
+
+/// Returns where the data folder `data` has the keys of the node `old_id`, if they were set aside.
+pub(crate) fn old_keys_folder(data: &Path, old_id: NodeId) -> PathBuf {
+    data.join(format!("old-keys-{old_id}"))
 }
 
 /// Returns whether the restore of a backup into `data` was interrupted before it had copied all
@@ -346,6 +358,7 @@ fn import(
     let unreadable = |error| RestoreError::Backup(backup.to_owned(), error);
     let dump = open_dump(backup, manifest).map_err(unreadable)?;
     begin_restoring(data)?;
+    openness::mark_as_new(data)?;
 
     let source = |hash| match File::open(piece_path(backup, hash)) {
         Ok(file) => Ok(Some(file)),

@@ -2,6 +2,7 @@
 
 mod audit;
 mod outcome;
+pub(crate) mod strangers;
 
 use std::pin::pin;
 

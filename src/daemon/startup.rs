@@ -1,6 +1,7 @@
 //! Starts a node: opens its data folder and its sockets, and wires its components together.
 //!
 //! - `sockets` opens the store and the sockets, which depend on each other.
+//! - `root_key` compares the root key with that of the last start.
 //! - `settings` derives the settings of the service from the configuration.
 //! - `backend` starts the store's writer, the protocol core, and the thread of the jobs.
 //! - `edge` opens the components that face visitors.
@@ -10,10 +11,12 @@
 mod backend;
 mod background;
 mod edge;
+mod root_key;
 mod server;
 mod settings;
 mod sockets;
 
+use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -22,17 +25,19 @@ use gossip_cdn_platform::threads::EventLoop;
 use gossip_cdn_server::certificate::Certificate;
 use gossip_cdn_server::serve;
 use gossip_cdn_server::tasks::Tasks;
-use gossip_cdn_service::Service;
 use gossip_cdn_service::auth::LinkAliases;
+use gossip_cdn_service::{Service, Settings};
 use gossip_cdn_store::Store;
 use tokio_util::task::TaskTracker;
 
 use self::backend::Backend;
 use self::background::ServiceJobs;
 use self::edge::Edge;
+use crate::address::Advertised;
 use crate::announcer::Announcer;
-use crate::config::{LISTEN, NodeConfig};
+use crate::config::{LISTEN, NodeConfig, OldBlobs};
 use crate::enrolment::state_file::StateFile;
+use crate::enrolment::{self, openness};
 use crate::{RunningNode, StartError, open_files};
 
 /// Starts a node, and returns when it serves requests. If the node has to wait for its peers first,
@@ -52,7 +57,7 @@ pub(crate) async fn start(
 
 /// Runs the steps of a start. Puts the store into `opened` as soon as it is open.
 async fn run_steps(
-    config: NodeConfig,
+    mut config: NodeConfig,
     announcer: &mut Announcer,
     opened: &mut Option<Store>,
 ) -> Result<RunningNode, StartError> {
@@ -71,19 +76,13 @@ async fn run_steps(
 
     let dir = config.folder(port);
     let state_file = StateFile::at_start(&dir)?;
+    enrolment::check_if_new(&config, &dir)?;
+    root_key::check_present(&config, &dir)?;
     let opening = sockets::open_with_store(&config, listener, &dir, &state_file, announcer, opened);
     let (store, writer, sockets) = Box::pin(opening).await?;
     let address = sockets.listener.local_addr()?;
 
-    let mut settings = settings::for_service(&config, &dir, &store, &sockets.advertised);
-    if settings.is_exposed && name_server.is_some() {
-        return Err(StartError::Config(
-            "--dns: anybody could join this open network and get its visitors; give the node a \
-             root key"
-                .into(),
-        ));
-    }
-    settings::log_who_has_access(&config, &settings);
+    let mut settings = decide_access(&mut config, &dir, &store, &state_file, &sockets.advertised)?;
 
     let url = &sockets.advertised.url;
     let starting = Backend::start(&config, &dir, &state_file, store, writer, url, sockets.lan);
@@ -129,6 +128,11 @@ async fn run_steps(
         let event_loop = jobs.spawn_name_server(name_server, edge.dns, address)?;
         backend.event_loops.push(event_loop);
     }
+    if config.old_blobs == Some(OldBlobs::Public) {
+        jobs.spawn("old-blobs", async |service: Service| {
+            service.blobs.publish_old().await
+        });
+    }
     if let Some(setup) = config.setup.clone() {
         let cache = Arc::clone(&edge.cache);
         jobs.spawn("setup", move |service| {
@@ -156,6 +160,31 @@ async fn run_steps(
         state_file,
         older_network: backend.older_network,
     })
+}
+
+/// Decides who may use the node and with which root key, and logs it. Returns the settings of the
+/// service.
+fn decide_access(
+    config: &mut NodeConfig,
+    dir: &Path,
+    store: &Store,
+    state_file: &StateFile,
+    advertised: &Advertised,
+) -> Result<Settings, StartError> {
+    let is_locked = store.identity().node_credentials.is_some();
+    let audience = openness::settle(config, dir, is_locked)?;
+    root_key::settle(config, dir, store, &state_file.state())?;
+
+    let settings = settings::for_service(config, dir, store, advertised, audience);
+    if settings.is_exposed && !config.dns.listen.is_empty() {
+        return Err(StartError::Config(
+            "--dns: anybody could join this open network and get its visitors; give the node a \
+             root key"
+                .into(),
+        ));
+    }
+    settings::log_who_has_access(config, &settings);
+    Ok(settings)
 }
 
 /// Reads the certificate of `--tls-cert`, if that flag is set.

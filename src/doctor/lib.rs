@@ -352,8 +352,15 @@ fn response_time(response: &ClientResponse) -> Option<Duration> {
 }
 
 /// Warns if other machines can reach a node that is open, which means that it requires no access
-/// keys.
+/// keys. Fails if such a node serves public addresses, and its operator has not chosen that.
 fn check_exposure(status: &StatusResponse) -> Option<Finding> {
+    if status.open_unasked {
+        let detail = "the node is open to public addresses, as under release 0.1.0, so anyone on \
+                      the Internet who can reach it can read, write, delete and join";
+        let remedy = "restart it with --open=local to refuse them, or with --open to keep serving \
+                      them, or lock the network: see docs/running.md";
+        return Some(Finding::fault("access", detail, remedy));
+    }
     if !status.exposed {
         return None;
     }

@@ -9,6 +9,7 @@
 //!
 //! Timers need no host: they use tokio's clock, which a test can pause.
 
+mod routes;
 mod system;
 
 use std::cell::RefCell;
@@ -61,6 +62,10 @@ pub trait Host {
     /// Returns the local address from which the machine reaches `destination`, or `None` if it has
     /// no route there.
     fn local_ip_towards(&self, destination: SocketAddr) -> Option<IpAddr>;
+
+    /// Returns the subnets that the machine reaches without a router, each as an address and the
+    /// length of its prefix.
+    fn subnets(&self) -> Vec<(IpAddr, u8)>;
 
     /// Is called before a file at or below `path` is read or changed. An error stands for the
     /// answer of the disk.

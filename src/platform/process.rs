@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -57,6 +57,16 @@ pub fn variable(name: &str) -> Option<OsString> {
 /// Returns the folder for temporary files: the one in `TMPDIR`, or else that of the system.
 pub fn temp_dir() -> PathBuf {
     variable("TMPDIR").map_or_else(std::env::temp_dir, PathBuf::from)
+}
+
+/// Replaces a leading `~` by the home folder, as a shell does. Returns `None` if `path` has one,
+/// but `HOME` is not set.
+pub fn expand_home(path: &Path) -> Option<PathBuf> {
+    let Ok(below_home) = path.strip_prefix("~") else {
+        return Some(path.to_owned());
+    };
+    let home = variable("HOME").filter(|home| !home.is_empty())?;
+    Some(Path::new(&home).join(below_home))
 }
 
 /// Waits for the next Ctrl-C (SIGINT).

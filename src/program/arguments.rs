@@ -154,8 +154,7 @@ pub(crate) fn parse(
             Invocation::Node(Box::new(config))
         }
         Command::Bootstrap(config) => {
-            config.check().map_err(Misuse::Config)?;
-            Invocation::Bootstrap(config)
+            Invocation::Bootstrap(config.resolve().map_err(Misuse::Config)?)
         }
         Command::Demo { config, command } => match command {
             Some(command) => Invocation::ControlDemo(command),

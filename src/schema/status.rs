@@ -47,6 +47,10 @@ pub struct StatusResponse {
     /// Whether the node is open and listens beyond loopback, so that anybody who reaches it can
     /// read, write and delete.
     pub exposed: bool,
+    /// Whether the node is open to public addresses without `--open`, because it was so under
+    /// release 0.1.0.
+    #[serde(default)]
+    pub open_unasked: bool,
     /// Whether the secret of the root key is `minioadmin`. It is true only for an admin.
     #[serde(default)]
     pub well_known_root_key: bool,

@@ -17,6 +17,8 @@
 //! therefore also allowed if it has `Sec-Fetch-Site: same-origin` (W3C Fetch Metadata). Browsers
 //! send this header over TLS, and no page can forge it.
 
+pub mod vicinity;
+
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::sync::Arc;
 

@@ -11,10 +11,12 @@
 //! | `recent` | the latest uploads that may have only one copy |
 //! | `names` | the names by which a repeated request takes effect only once |
 //! | `in_transit` | waiting for a record that is on its way here |
+//! | `old` | keeping the blobs of an open network public after it was locked |
 //! | `queries` | lists of blobs, and the nodes that have their copies |
 
 mod in_transit;
 mod names;
+mod old;
 mod put;
 mod queries;
 mod recent;

@@ -41,6 +41,10 @@ pub struct Settings {
     pub founds_if_empty: bool,
     /// Whether the node is open and listens on another address than loopback.
     pub is_exposed: bool,
+    /// Whether the node is open, and refuses the public addresses that are not near it.
+    pub refuses_strangers: bool,
+    /// Whether the node is open to public addresses only because it was so under release 0.1.0.
+    pub is_open_unasked: bool,
     /// The key in the data folder; `None` on an open node, or if the file could not be written.
     pub admin_key: Option<AdminKey>,
     /// The key from the node's configuration.

@@ -21,6 +21,7 @@
 //! ```text
 //! acme/            TLS certificates obtained by ACME, with their keys
 //! addresses.json   the last known addresses of the members that have host names
+//! openness         whether the operator has let an open node listen beyond loopback
 //! old-keys-*/      encrypted keys whose secret the node no longer has
 //! cache/           the HTTP cache in front of origins, and its purges
 //! messages-*       the messages of logs that the node has left
@@ -57,6 +58,7 @@ use crate::disks::shelves::remove;
 use crate::space::ballast::Ballast;
 
 const FORMAT_FILE: &str = "store.json";
+const LOCK_FILE: &str = "lock";
 
 /// Why a store does not open.
 #[derive(Debug, thiserror::Error)]
@@ -141,6 +143,9 @@ pub enum OpenError {
     /// It belongs to an open network, and the options refuse such a folder.
     #[error("the data folder belongs to an open network")]
     OpenNetwork,
+    /// It has files from an open network, and the options refuse such a folder.
+    #[error("the data folder has files from an open network")]
+    OpenFiles,
     /// It has blobs, and the invitation is for a node of a guest.
     #[error(
         "this data folder already contains blobs, but a node that joins with a guest invitation \
@@ -365,7 +370,7 @@ fn check_format(dir: &Path, found: u32) -> Result<(), OpenError> {
 
 /// Locks a data folder against other processes until the returned file is closed.
 fn lock_folder(dir: &Path) -> Result<Locked, OpenError> {
-    let path = dir.join("lock");
+    let path = dir.join(LOCK_FILE);
     let file = at(
         &path,
         OpenOptions::new().create(true).append(true).open(&path),
@@ -376,6 +381,20 @@ fn lock_folder(dir: &Path) -> Result<Locked, OpenError> {
             dir: dir.to_owned(),
         }),
         Err(TryLockError::Error(source)) => Err(OpenError::Io { path, source }),
+    }
+}
+
+/// Returns whether a process holds the lock of the folder.
+pub(super) fn is_locked(dir: &Path) -> bool {
+    let Ok(file) = File::open(dir.join(LOCK_FILE)) else {
+        return false;
+    };
+    match file.try_lock() {
+        Ok(()) => {
+            drop(Locked(file));
+            false
+        }
+        Err(error) => matches!(error, TryLockError::WouldBlock),
     }
 }
 

@@ -197,6 +197,8 @@ pub struct Options {
     /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the
     /// folder.
     pub refuses_open_folder: bool,
+    /// Whether to fail with [`OpenError::OpenFiles`] if such a folder has files.
+    pub refuses_open_files: bool,
     /// The keys with which the keys in the database are encrypted.
     pub folder_keys: FolderKeys,
     /// The folder to which the keys are moved that `folder_keys` cannot open. With `None`, the
@@ -217,6 +219,7 @@ impl Options {
             new_key: false,
             entry: None,
             refuses_open_folder: false,
+            refuses_open_files: false,
             folder_keys: FolderKeys::default(),
             set_aside_keys_in: None,
         }
@@ -448,6 +451,11 @@ impl Store {
         [folder::format_file_path(dir), folder::database_path(dir)]
             .iter()
             .all(|path| matches!(path.try_exists(), Ok(false)))
+    }
+
+    /// Returns whether a process has the store in `dir` open.
+    pub fn is_in_use(dir: &Path) -> bool {
+        folder::is_locked(dir)
     }
 
     /// Opens the store in `dir`, and creates it if necessary. Locks and checks the folder, durably

@@ -687,7 +687,11 @@ fn reason_to_refuse(
     let has_records = usage.live_blobs + usage.tombstones > 0;
     let brings_blobs = has_records && !view.has(tables::META, tables::CREDENTIALS)?;
     let is_guest = identity.owner() != OwnerId::FOUNDER;
-    Ok((brings_blobs && is_guest).then_some(OpenError::NotEmpty))
+    if brings_blobs && is_guest {
+        return Ok(Some(OpenError::NotEmpty));
+    }
+    let has_open_files = brings_blobs && usage.live_blobs > 0;
+    Ok((has_open_files && options.refuses_open_files).then_some(OpenError::OpenFiles))
 }
 
 /// Returns the addresses of the members that the node's invitation names, or `None` if it has no

@@ -203,7 +203,7 @@ def firewall(scenario):
 def open_network(scenario):
     """An open network has no relays. Its hidden node says so, and the advice of `doctor` works."""
     server, home = scenario.server(), scenario.home()
-    hidden, start = scenario.on(*home.hosts), f"gossip-cdn node --no-bootstrap --listen 0.0.0.0:{PORT} --advertise"
+    hidden, start = scenario.on(*home.hosts), f"gossip-cdn node --no-bootstrap --open=local --listen 0.0.0.0:{PORT} --advertise"
     server.start(f"{start} {server.url} --found")
     hidden.start(f"{start} {hidden.url}").output("introduce", server.url)
     wait_until("the node finds itself unreachable", lambda: hidden.status()["reachability"] == "unreachable")

@@ -523,7 +523,8 @@ class Minio(WithMinio):
 
         source = f"{self.url}/offsite", "--identity", "key", "--fingerprint", made["fingerprint"]
         self.say(Node.binary, "restore", *source, "--data", "restored", **REMOTE)
-        first = harness.Node(Node.binary, self.folder / "restored", "--no-bootstrap", log=self.folder / "log").start()
+        settings = {"root_key": (KEY, SECRET), "log": self.folder / "log"}
+        first = harness.Node(Node.binary, self.folder / "restored", "--no-bootstrap", **settings).start()
         self.addCleanup(first.kill)
         wait_until("it has recovered", lambda: first.command("data", "recover", "--yes").returncode == 0, 180, 1)
         for _ in range(2):

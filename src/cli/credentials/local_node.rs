@@ -6,6 +6,9 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
+
+use gossip_cdn_platform::process::expand_home;
 
 use super::environment::variable;
 
@@ -49,7 +52,7 @@ pub fn secrets() -> Vec<String> {
 fn secret_in(variable: impl Fn(&str) -> Option<String>, setting: &str) -> Option<String> {
     let name = format!("GOSSIP_CDN_{}", setting.to_uppercase());
     if let Some(path) = variable(&format!("{name}_FILE")) {
-        return fs::read_to_string(path).ok();
+        return read(&path);
     }
     variable(&name).or_else(|| configured(variable, setting))
 }
@@ -68,8 +71,13 @@ fn listen_address(variable: impl Fn(&str) -> Option<String>) -> Option<String> {
 /// Returns a setting in the configuration file that a node's environment names.
 fn configured(variable: impl Fn(&str) -> Option<String>, setting: &str) -> Option<String> {
     let config_path = variable("GOSSIP_CDN_CONFIG")?;
-    let config: toml::Table = fs::read_to_string(config_path).ok()?.parse().ok()?;
+    let config: toml::Table = read(&config_path)?.parse().ok()?;
     Some(config.get(setting)?.as_str()?.to_owned())
+}
+
+/// Reads a file that a node's environment names.
+fn read(path: &str) -> Option<String> {
+    fs::read_to_string(expand_home(Path::new(path))?).ok()
 }
 
 /// Returns the value of a variable in the text of an environment file. As in systemd, the last

@@ -14,11 +14,6 @@ const MAX_CLUSTER_NAME: usize = 100;
 impl NodeConfig {
     /// Checks the rules that a range of numbers cannot express.
     pub(super) fn check(&self) -> Result<(), ConfigError> {
-        if let Some(data) = &self.data
-            && data.as_os_str().is_empty()
-        {
-            return Err(ConfigError("--data is empty: specify a folder".into()));
-        }
         check_names(&self.cluster, &self.hosts)?;
         if let Some(name) = self.buckets.iter().find(|name| !is_bucket_name(name)) {
             return Err(ConfigError(format!(
@@ -60,6 +55,15 @@ impl NodeConfig {
             return Err(ConfigError(
                 "--also-listen needs a locked node: give the node a root key".into(),
             ));
+        }
+        if self.asks_to_be_open() && self.locks() {
+            let lock = match &self.key {
+                Some(key) => &key.source,
+                None => "a network secret, --closed or --join",
+            };
+            return Err(ConfigError(format!(
+                "--open lets in everybody, but this node is locked by {lock}: remove one of them"
+            )));
         }
         if self.closed && self.join.is_some() {
             return Err(ConfigError(

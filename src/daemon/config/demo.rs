@@ -8,7 +8,7 @@ use gossip_cdn_protocol::model::bucket::site::{Preset, SiteSettings};
 use gossip_cdn_server::logging::LogFormat;
 
 use super::root_key::KeyVariables;
-use super::{ConfigError, NodeConfig};
+use super::{ConfigError, NodeConfig, paths};
 
 /// The configuration of a demo: the flags of `gossip-cdn demo`. The environment variables are for a
 /// node and do not apply.
@@ -28,7 +28,12 @@ pub struct DemoConfig {
     #[arg(long, value_name = "PORT", default_value_t = 7700)]
     pub base_port: u16,
     /// Data folder for all nodes; reuse it to resume an earlier demo
-    #[arg(long, value_name = "DIR", default_value = "gossip-cdn-data")]
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "gossip-cdn-data",
+        value_parser = paths::folder_parser()
+    )]
     pub data: PathBuf,
     /// Also be a cache in front of the web server at this base URL, under the host name
     /// cache.localhost
@@ -130,6 +135,7 @@ impl DemoConfig {
             found: is_first,
             buckets: vec!["demo".into()],
             warnings,
+            suspect_settings: Vec::new(),
             demo_console: Some(format!("http://{console}")),
             // All nodes share one machine.
             cache_bytes: 16 << 20,

@@ -18,7 +18,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::root_key::KeyVariables;
 use super::secret::SecretVariables;
-use super::{ConfigError, LanSetting};
+use super::{ConfigError, LanSetting, OldBlobs, Openness};
 
 /// Flags of `gossip-cdn node`, and their environment variables. The configuration file has the same
 /// settings, except those that make sense for a single start only. It may also have the secrets,
@@ -31,7 +31,8 @@ use super::{ConfigError, LanSetting};
     reason = "the comments of the fields are the text of --help, not Markdown"
 )]
 pub struct NodeArgs {
-    /// TOML file with any of these settings; keys are the flag names, with _ instead of -
+    /// TOML file with any of these settings; keys are the flag names, with _ instead of -. Its
+    /// paths count from its own folder
     #[serde(skip)]
     #[arg(
         long,
@@ -95,6 +96,37 @@ pub struct NodeArgs {
         help_heading = "Network"
     )]
     pub(super) closed: bool,
+    /// Run without keys, and let anybody on the Internet read, write, delete and join.
+    /// --open=local admits only members, private addresses and this machine's subnets, as
+    /// --bootstrap and --lan do
+    #[arg(
+        long,
+        value_name = "local",
+        env = "GOSSIP_CDN_OPEN",
+        num_args = 0..=1,
+        default_missing_value = "true",
+        help_heading = "Access"
+    )]
+    #[serde(deserialize_with = "as_flag")]
+    pub(super) open: Option<Openness>,
+    /// When an open network is locked: keep its blobs outside buckets public, so that their links
+    /// still work, or make them private
+    #[arg(
+        long,
+        value_name = "ACCESS",
+        env = "GOSSIP_CDN_OLD_BLOBS",
+        help_heading = "Access"
+    )]
+    pub(super) old_blobs: Option<OldBlobs>,
+    /// Start without the root key of the last start. The links that it has shared at this node end
+    /// for good. Use for one start only
+    #[arg(
+        long,
+        env = "GOSSIP_CDN_DROP_ROOT_KEY",
+        value_parser = BoolishValueParser::new(),
+        help_heading = "Access"
+    )]
+    pub(super) drop_root_key: bool,
     /// Nodes of a private network, the same list on each: names or addresses, with ports if these
     /// differ from this node's. Empty nodes create the network when all of them have answered. See
     /// "Network secret" below
@@ -586,6 +618,9 @@ impl NodeArgs {
             data: self.data.or(file.data),
             bootstrap: list_or(self.bootstrap, file.bootstrap),
             closed: self.closed || file.closed,
+            open: self.open.or(file.open),
+            old_blobs: self.old_blobs.or(file.old_blobs),
+            drop_root_key: self.drop_root_key || file.drop_root_key,
             peers: list_or(self.peers, file.peers),
             join: self.join.or(file.join),
             no_bootstrap: self.no_bootstrap || file.no_bootstrap,

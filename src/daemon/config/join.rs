@@ -1,16 +1,17 @@
 //! Reads the invitation that `--join` names.
 
 use std::io;
+use std::path::Path;
 
 use gossip_cdn_platform::process;
 use gossip_cdn_protocol::model::admission::{FORMAT, Invitation};
 
-use super::ConfigError;
+use super::{ConfigError, paths};
 
 /// Reads the invitation of `--join`. `given` is the invitation itself, the name of a file, or `-`
 /// for standard input. The invitation may be surrounded by the rest of the command that `invite`
-/// prints.
-pub(super) fn read(given: &str) -> Result<Invitation, ConfigError> {
+/// prints. The name of a file counts from `base`.
+pub(super) fn read(given: &str, base: &Path) -> Result<Invitation, ConfigError> {
     if given.trim().is_empty() {
         return Err(ConfigError(
             "--join (GOSSIP_CDN_JOIN) is empty: set it to the invitation from `gossip-cdn invite`"
@@ -38,7 +39,10 @@ pub(super) fn read(given: &str) -> Result<Invitation, ConfigError> {
             ));
         }
         None if given == "-" => io::read_to_string(process::input()).map_err(unreadable)?,
-        None => std::fs::read_to_string(given).map_err(unreadable)?,
+        None => {
+            let path = paths::file("--join", Path::new(given), base)?;
+            std::fs::read_to_string(path).map_err(unreadable)?
+        }
     };
 
     // If the text has no invitation, parsing the empty string yields the error.
@@ -60,6 +64,10 @@ mod tests {
     use gossip_cdn_protocol::{NodeId, WallTime};
 
     use super::*;
+
+    fn read(given: &str) -> Result<Invitation, ConfigError> {
+        super::read(given, paths::current_folder())
+    }
 
     #[test]
     fn an_invitation_is_read_from_the_flag_a_file_or_the_command_that_was_printed() {

@@ -4,6 +4,8 @@
 //!    sources.
 //! 2. No flag carries the secret, because other users of the machine can read the arguments of a
 //!    process.
+//! 3. Clients read the AWS variables too, so a key there may be meant for them. The data folder
+//!    has the last word on such a key (`startup::root_key`).
 
 use std::collections::BTreeMap;
 
@@ -22,6 +24,9 @@ const FILE: Source = ["root_key", "root_secret"];
 const MINIO: Source = ["MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD"];
 const AWS: Source = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
 
+/// How the ids of Amazon's permanent and temporary keys begin.
+const AMAZON_PREFIXES: [&str; 2] = ["AKIA", "ASIA"];
+
 /// The minimum number of characters in a secret, as in MinIO.
 const MIN_SECRET: usize = 8;
 
@@ -33,8 +38,9 @@ Root key:
     GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET
     root_key and root_secret in the --config file
     MINIO_ROOT_USER and MINIO_ROOT_PASSWORD (ignored with --remote-tier)
-    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (ignored with --remote-tier)
-  The secret must have at least 8 characters.
+    AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (ignored with --remote-tier, and if the key is \
+                                 Amazon's)
+  The secret must have at least 8 characters. The node needs the key at every start.
 
 Network secret:
   Nodes with the same GOSSIP_CDN_SECRET (secret in the --config file) and the same --peers form \
@@ -44,7 +50,8 @@ Network secret:
 
 The GOSSIP_CDN_ and MINIO_ variables above also exist with the suffix _FILE, and then name a file \
                                  that holds the value.
-Without a root key, a network secret, --closed or --join, a new node is open to everybody.";
+Without a root key, a network secret, --closed or --join, a new node is open. Beyond loopback, \
+                                 that takes --bootstrap, --lan or --open.";
 
 /// The environment variables that can hold a root key, and are not empty.
 #[derive(Debug, Clone, Default)]
@@ -85,7 +92,7 @@ impl KeyVariables {
         let mut variables = Self::default();
         for (name, value) in environment {
             if let Some(name) = known_names.iter().find(|known| **known == name)
-                && !value.is_empty()
+                && !secret::is_blank(&value)
             {
                 variables.values.insert(name, Secret::new(value));
             }
@@ -126,6 +133,31 @@ pub struct ConfiguredKey {
     /// `None` for an issued key, which keeps the rights that the ledger gives it. Users export such
     /// keys for their clients, and a node may be started from the same shell.
     pub root: Option<RootKey>,
+    /// Whether the key is in the AWS variables.
+    pub is_in_aws_variables: bool,
+}
+
+impl ConfiguredKey {
+    /// Returns whether the key belongs to an account at Amazon, and is where Amazon's clients look.
+    pub(super) fn is_of_amazon(&self) -> bool {
+        let has_prefix = |prefix: &&str| self.id.starts_with(prefix);
+        self.is_in_aws_variables && AMAZON_PREFIXES.iter().any(has_prefix)
+    }
+}
+
+/// Returns whether the variable `name` is one that gives a node its root key.
+pub(super) fn is_source(name: &str, has_remote_tier: bool) -> bool {
+    sources(has_remote_tier).as_flattened().contains(&name)
+}
+
+/// Returns the sources of the root key, by precedence. With a remote tier, the AWS and MinIO
+/// variables are the credentials of the object store, and must not give rights at this node.
+fn sources(has_remote_tier: bool) -> &'static [Source] {
+    if has_remote_tier {
+        &[OWN, FILE]
+    } else {
+        &[OWN, FILE, MINIO, AWS]
+    }
 }
 
 /// Returns the access key that the configuration gives the node. A source is a pair of settings for
@@ -139,15 +171,7 @@ pub(super) fn find(
     if let Some(error) = &variables.error {
         return Err(error.clone());
     }
-    // With a remote tier, the AWS and MinIO variables are the credentials of the object store, and
-    // must not give rights at this node.
-    let sources: &[Source] = if has_remote_tier {
-        &[OWN, FILE]
-    } else {
-        &[OWN, FILE, MINIO, AWS]
-    };
-
-    for &source in sources {
+    for &source in sources(has_remote_tier) {
         let [id_name, secret_name] = source;
         let values = if source == FILE {
             values_in_file(file)
@@ -167,11 +191,11 @@ pub(super) fn find(
     Ok(None)
 }
 
-/// Returns the id and the secret in the configuration file. An empty value counts as missing.
+/// Returns the id and the secret in the configuration file. A blank value counts as missing.
 fn values_in_file(file: &NodeArgs) -> [Option<&str>; 2] {
     let id = file.root_key.as_deref();
     let secret = file.root_secret.as_ref().map(Secret::reveal);
-    [id, secret].map(|value| value.filter(|text| !text.is_empty()))
+    [id, secret].map(|value| value.filter(|text| !secret::is_blank(text)))
 }
 
 /// Checks that `id` and `secret` are fit to be the access key in a node's configuration. `source`
@@ -214,6 +238,7 @@ fn validate(source: Source, id: &str, secret: &str) -> Result<ConfiguredKey, Con
         source: format!("{id_name} and {secret_name}"),
         id: id.to_owned(),
         root,
+        is_in_aws_variables: source == AWS,
     })
 }
 

@@ -4,6 +4,7 @@
 //! No flag carries a secret, because other users of the machine can read the arguments of a
 //! process.
 
+use std::ffi::OsString;
 use std::path::Path;
 
 use gossip_cdn_platform::process;
@@ -12,7 +13,7 @@ use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_schema::setup::Setup;
 
-use super::{ConfigError, NodeArgs};
+use super::{ConfigError, NodeArgs, paths};
 
 const SECRET: &str = "GOSSIP_CDN_SECRET";
 const OLD_SECRET: &str = "GOSSIP_CDN_OLD_SECRET";
@@ -57,10 +58,11 @@ fn read_current_and_old() -> Result<[Option<Secret>; 2], ConfigError> {
 }
 
 /// Returns the value of the variable `name`, or the content of the file that the variable
-/// `<name>_FILE` names. An empty variable counts as not set.
+/// `<name>_FILE` names. A blank variable counts as not set.
 pub(super) fn read_variable(name: &str) -> Result<Option<Secret>, ConfigError> {
-    let value = process::variable(name).filter(|value| !value.is_empty());
-    let path = process::variable(&format!("{name}_FILE")).filter(|path| !path.is_empty());
+    let is_set = |value: &OsString| !is_blank(&value.to_string_lossy());
+    let value = process::variable(name).filter(is_set);
+    let path = process::variable(&format!("{name}_FILE")).filter(is_set);
     match (value, path) {
         (None, None) => Ok(None),
         (Some(value), None) => Ok(Some(Secret::new(value.to_string_lossy().into_owned()))),
@@ -71,6 +73,11 @@ pub(super) fn read_variable(name: &str) -> Result<Option<Secret>, ConfigError> {
     }
 }
 
+/// Returns whether `value` is empty, or has only white space.
+pub(super) fn is_blank(value: &str) -> bool {
+    value.trim().is_empty()
+}
+
 /// Reads the file that the variable `<name>_FILE` names, without the line break at its end.
 fn read_secret_file(name: &str, path: &Path) -> Result<Secret, ConfigError> {
     let unusable = |why: &str| {
@@ -78,10 +85,13 @@ fn read_secret_file(name: &str, path: &Path) -> Result<Secret, ConfigError> {
             "the file in {name}_FILE {why}: correct the path, or the file"
         ))
     };
+    // The error must not repeat the value, which may be the secret itself.
+    let path = paths::file(name, path, paths::current_folder())
+        .map_err(|_| unusable("has no valid path"))?;
     let content = std::fs::read_to_string(path)
         .map_err(|error| unusable(&format!("cannot be read ({error})")))?;
     let secret = content.trim_end_matches(['\r', '\n']);
-    if secret.is_empty() {
+    if is_blank(secret) {
         return Err(unusable("is empty"));
     }
     Ok(Secret::new(secret))

@@ -1,22 +1,23 @@
-//! Finds the risks in a configuration that do not keep a node from starting.
+//! Finds the risks in a configuration that do not by themselves keep a node from starting.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use clap::{Args as _, Command};
 use gossip_cdn_platform::process;
+use gossip_cdn_protocol::model::grant::Secret;
 
-use super::{NodeArgs, join};
+use super::secret::is_blank;
+use super::{NodeArgs, join, root_key};
 
 /// The bit of a file's mode that lets all users read it.
 const READABLE_BY_OTHERS: u32 = 0o004;
-/// What follows `GOSSIP_CDN_` in the variables that belong to no flag of a node: its secrets, and
-/// the settings of the commands, which may share its environment.
-const VARIABLES_WITHOUT_FLAG: [&str; 12] = [
-    "SECRET",
-    "OLD_SECRET",
-    "ROOT_KEY",
-    "ROOT_SECRET",
+/// What follows `GOSSIP_CDN_` in the variables with a node's secrets. They also exist with the
+/// suffix `_FILE`.
+const SECRET_VARIABLES: [&str; 4] = ["SECRET", "OLD_SECRET", "ROOT_KEY", "ROOT_SECRET"];
+/// What follows `GOSSIP_CDN_` in the settings of the commands, which may share a node's
+/// environment.
+const COMMAND_VARIABLES: [&str; 8] = [
     "KEY",
     "NODE",
     "REMOTE_KEY",
@@ -66,35 +67,56 @@ pub(super) fn find(
              GOSSIP_CDN_ROOT_KEY and GOSSIP_CDN_ROOT_SECRET"
         ));
     }
-    for name in unknown_variables() {
-        warnings.push(format!(
-            "ignoring {name}, which is no setting of a node; see `gossip-cdn node --help`"
-        ));
-    }
     warnings
 }
 
-/// Returns the names of the `GOSSIP_CDN_*` variables that have a value, and that nothing reads.
-/// They cannot be refused: Kubernetes sets such variables for a service named `gossip-cdn`.
-fn unknown_variables() -> Vec<String> {
-    let command = NodeArgs::augment_args(Command::new("node"));
-    let mut unknown = Vec::new();
-    for (name, value) in process::variables() {
-        let Some(setting) = name
-            .to_str()
-            .and_then(|name| name.strip_prefix("GOSSIP_CDN_"))
-        else {
-            continue;
-        };
-        let setting = setting.strip_suffix("_FILE").unwrap_or(setting);
-        let mut flags = command.get_arguments();
-        let is_known = VARIABLES_WITHOUT_FLAG.contains(&setting)
-            || flags.any(|flag| flag.get_env() == Some(name.as_os_str()));
-        if !is_known && !value.is_empty() {
-            unknown.push(name.to_string_lossy().into_owned());
+/// Describes the settings that may have been meant to lock the node, but do not: blank keys and
+/// secrets, and variables that look like ours but that nothing reads. They cannot always be
+/// refused, because Kubernetes sets such variables for a service named `gossip-cdn`.
+pub(super) fn suspect_settings(args: &NodeArgs) -> Vec<String> {
+    let mut suspects = Vec::new();
+    let root_secret = args.root_secret.as_ref().map(Secret::reveal);
+    for (name, value) in [
+        ("root_key", args.root_key.as_deref()),
+        ("root_secret", root_secret),
+    ] {
+        if value.is_some_and(is_blank) {
+            suspects.push(format!("{name}, which is empty"));
         }
     }
-    unknown
+
+    let command = NodeArgs::augment_args(Command::new("node"));
+    for (variable, value) in process::variables() {
+        let name = variable.to_string_lossy();
+        let stem = name.strip_suffix("_FILE").unwrap_or(&name);
+        let mut flags = command.get_arguments();
+        if is_among(stem, &SECRET_VARIABLES)
+            || root_key::is_source(stem, args.remote_tier.is_some())
+        {
+            if is_blank(&value.to_string_lossy()) {
+                suspects.push(format!("{name}, which is empty"));
+            }
+        } else if looks_like_ours(&name)
+            && !is_among(&name, &COMMAND_VARIABLES)
+            && !flags.any(|flag| flag.get_env() == Some(variable.as_os_str()))
+        {
+            let name = name.escape_debug();
+            suspects.push(format!("{name}, which is no setting of a node"));
+        }
+    }
+    suspects
+}
+
+/// Returns whether `name` is `GOSSIP_CDN_` and one of `endings`.
+fn is_among(name: &str, endings: &[&str]) -> bool {
+    name.strip_prefix("GOSSIP_CDN_")
+        .is_some_and(|ending| endings.contains(&ending))
+}
+
+/// Returns whether `name` begins with `GOSSIP_CDN`, whatever its case and its punctuation.
+fn looks_like_ours(name: &str) -> bool {
+    let letters: String = name.chars().filter(char::is_ascii_alphabetic).collect();
+    letters.to_ascii_uppercase().starts_with("GOSSIPCDN")
 }
 
 /// Returns whether the value of `join` is an invitation itself, and not the name of a file.

@@ -20,8 +20,8 @@ use gossip_cdn_schema::status::readiness::Unreadiness;
 use gossip_cdn_service::readiness::joining::{JoinState, Restore, Waiting};
 use gossip_cdn_store::{Identity, OpenError};
 
-use super::Opening;
 use super::waiting_room::WaitingRoom;
+use super::{Opening, neighbours};
 use crate::StartError;
 use crate::peers::{Answers, greet_all};
 
@@ -144,6 +144,7 @@ impl Opening<'_> {
                 }
                 // The peers learn that this node has agreed to a plan only after it is durable.
                 Step::Store(plan) => {
+                    neighbours::check_before_founding(config, self.dir)?;
                     waiting.plan = Some(plan);
                     self.state_file
                         .set_state(JoinState::Waiting(waiting.clone()))?;

@@ -27,6 +27,7 @@ use super::backend::Backend;
 use super::edge::Edge;
 use crate::config::NodeConfig;
 use crate::https::{Https, redirect_to_port};
+use crate::router::strangers::{self, StrangerGuard};
 use crate::{StartError, router, tls};
 
 /// How long the remaining requests may take after the server has stopped accepting connections.
@@ -95,6 +96,7 @@ pub(super) fn start(
             .default_service(web::to(problem::not_found))
             .wrap(from_fn(router::route))
             .wrap(from_fn(http::serve_prepared))
+            .wrap(from_fn(strangers::turn_away))
             .wrap(from_fn(request::observe))
     };
     let on_connect = http::on_connect(config.client_timeout.idle);
@@ -144,6 +146,7 @@ impl Redirector {
                 .configure(|app| shared.register(app, make_service()))
                 .default_service(web::to(redirect))
                 .wrap(from_fn(router::route_purges))
+                .wrap(from_fn(strangers::turn_away))
                 .wrap(from_fn(request::observe))
         };
         let settings = serve::Settings {
@@ -163,6 +166,8 @@ struct Shared {
     checker: Data<Checker>,
     ready: Ready,
     guards: Data<Guards>,
+    /// `None` if the node serves public addresses.
+    stranger_guard: Option<Data<StrangerGuard>>,
     https: Data<Https>,
     uplink: Uplink,
     proxies: TrustedProxies,
@@ -201,6 +206,10 @@ impl Shared {
             hosts: service.sites.api_names.clone(),
             origins: Origins::new(allowed_origins.cloned()),
         };
+        let stranger_guard = service.settings.refuses_strangers.then(|| {
+            let guard = StrangerGuard::new(backend.store.clone(), backend.driver.clone());
+            Data::new(guard)
+        });
         let https = Https {
             certificates: edge.certificates.acme.clone(),
             hsts: config.hsts,
@@ -219,6 +228,7 @@ impl Shared {
             checker: Data::new(Checker::new(Box::new(edge.certificates.clone()))),
             ready,
             guards: Data::new(guards),
+            stranger_guard,
             https: Data::new(https),
             uplink: backend.driver.routes().uplink.clone(),
             proxies: config.trusted_proxies.clone(),
@@ -229,6 +239,9 @@ impl Shared {
 
     /// Makes the shared state and one thread's `service` available to that thread's handlers.
     fn register(&self, app: &mut ServiceConfig, service: Service) {
+        if let Some(guard) = &self.stranger_guard {
+            app.app_data(Data::clone(guard));
+        }
         let service = Data::new(service);
         let cache = Worker::new(Arc::clone(&self.edge.cache), Data::clone(&service));
         app.app_data(Data::new(cache))

@@ -13,6 +13,7 @@ use gossip_cdn_store::{Identity, Store};
 
 use crate::address::Advertised;
 use crate::config::{LISTEN, NodeConfig};
+use crate::enrolment::openness::Audience;
 use crate::setup;
 
 /// Returns the settings of the service, and creates the admin key's file in `dir` if it is missing.
@@ -22,13 +23,11 @@ pub(super) fn for_service(
     dir: &Path,
     store: &Store,
     advertised: &Advertised,
+    audience: Audience,
 ) -> Settings {
     let identity = store.identity();
     // A member of a closed network is locked: its clients need access keys.
     let is_locked = identity.node_credentials.is_some();
-    let listens_beyond_loopback = config
-        .listen
-        .is_some_and(|listen| !listen.ip().to_canonical().is_loopback());
     // With a setup file, the node is not ready until it has applied that file.
     let unapplied = match config.setup {
         Some(_) => setup::closed_gate(),
@@ -55,7 +54,9 @@ pub(super) fn for_service(
         peers: config.peers.clone(),
         has_configured_secret: config.secrets.is_some(),
         founds_if_empty: is_locked && config.founds_if_empty(),
-        is_exposed: !is_locked && listens_beyond_loopback,
+        is_exposed: !is_locked && config.listens_beyond_loopback(),
+        refuses_strangers: audience == Audience::Nearby,
+        is_open_unasked: audience == Audience::EverybodyUnasked,
         ignore_acls: config.ignore_acls,
         public_blobs: config.public_blobs,
         root_key: config.key.as_ref().and_then(|key| key.root.clone()),
@@ -125,6 +126,15 @@ pub(super) fn log_who_has_access(config: &NodeConfig, settings: &Settings) {
     }
     for warning in &config.warnings {
         tracing::warn!("{warning}");
+    }
+    for suspect in &config.suspect_settings {
+        tracing::warn!("ignoring {suspect}; see `gossip-cdn node --help`");
+    }
+    if settings.is_open_unasked {
+        tracing::warn!(
+            "this node is open to public addresses, as under release 0.1.0; restart it with \
+             --open=local to refuse them, or with --open to keep serving them"
+        );
     }
     if settings.is_exposed {
         tracing::warn!(

@@ -18,7 +18,7 @@ use rand::TryRng as _;
 use tokio::net::TcpStream;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Host;
+use super::{Host, routes};
 use crate::file::{Access, Space};
 use crate::net::{Listener, Socket};
 use crate::process::Output;
@@ -84,6 +84,15 @@ impl Host for System {
         let socket = UdpSocket::bind(wildcard).ok()?;
         socket.connect(destination).ok()?;
         Some(socket.local_addr().ok()?.ip().to_canonical())
+    }
+
+    /// Only Linux has these tables. A service may be denied `/proc/net`, but not its own folder.
+    fn subnets(&self) -> Vec<(IpAddr, u8)> {
+        let table = |path| std::fs::read_to_string(path).unwrap_or_default();
+        routes::subnets(
+            &table("/proc/self/net/route"),
+            &table("/proc/self/net/ipv6_route"),
+        )
     }
 
     fn before_access(&self, _: &Path, _: Access) -> io::Result<()> {

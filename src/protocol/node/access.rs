@@ -154,6 +154,11 @@ impl AccessSnapshot {
         self.members.owners.get(name).copied()
     }
 
+    /// Returns whether a member that this node knows has that key.
+    pub fn is_member(&self, key: NodeId) -> bool {
+        self.caller(key).is_ok()
+    }
+
     /// Returns whether this node trusts the member with that key, or an error if no member has the
     /// key. An open network trusts every node.
     pub fn trusts(&self, key: NodeId) -> Result<bool, NotAdmitted> {

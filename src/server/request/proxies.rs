@@ -99,18 +99,24 @@ impl TrustedProxies {
         if self.trusts(client) {
             return None;
         }
-        let headers = &request.headers;
-        let named_addresses = hops(headers, header::X_FORWARDED_FOR.as_str())
-            .chain(hops(headers, "x-real-ip"))
-            .map(parse_hop)
-            .chain(hops(headers, header::FORWARDED.as_str()).map(forwarded_for));
-        for hop in named_addresses {
+        for hop in named_addresses(&request.headers) {
             let address = hop?;
             if address != client && !self.trusts(address) {
                 return None;
             }
         }
         Some(client)
+    }
+
+    /// Returns each address at which a request may have begun: its apparent client, and those that
+    /// any forwarding header names, except trusted proxies. A forged header can only add to them.
+    pub(crate) fn possible_senders_of(
+        &self,
+        request: &RequestHead,
+    ) -> impl Iterator<Item = IpAddr> {
+        let named = named_addresses(&request.headers).flatten();
+        let untrusted = named.filter(|address| !self.trusts(*address));
+        std::iter::once(self.client_of(request)).chain(untrusted)
     }
 
     /// Finds the client in a chain of proxies. `hops` begins with the address nearest to this node,
@@ -195,6 +201,14 @@ impl UntrustedProxies {
         }
         addresses
     }
+}
+
+/// Returns the addresses in all forwarding headers, and `None` for each unreadable hop.
+fn named_addresses(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
+    hops(headers, header::X_FORWARDED_FOR.as_str())
+        .chain(hops(headers, "x-real-ip"))
+        .map(parse_hop)
+        .chain(hops(headers, header::FORWARDED.as_str()).map(forwarded_for))
 }
 
 /// Returns the comma-separated entries of the header `name` from right to left, so the nearest

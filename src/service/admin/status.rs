@@ -71,6 +71,7 @@ impl Service {
             uncallable: status.uncallable,
             stalled_links: self.links.stalled(),
             exposed: self.settings.is_exposed,
+            open_unasked: self.settings.is_open_unasked,
             well_known_root_key: surroundings.is_admin && self.settings.has_well_known_root_key(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: wire::VERSION,

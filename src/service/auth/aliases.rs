@@ -112,6 +112,26 @@ impl LinkAliases {
         })
     }
 
+    /// Returns whether the node of the data folder had a root key when it last ran.
+    pub fn had_root_key(folder: &Path) -> io::Result<bool> {
+        let stored = read(&folder.join(FILE_NAME))?;
+        let mut after_admin_key = stored.lines().skip(1);
+        Ok(after_admin_key.any(|line| !line.ends_with(INHERITED)))
+    }
+
+    /// Returns whether the node of the data folder had the root key `key` when it last ran.
+    pub fn had(
+        folder: &Path,
+        credentials: Option<NodeCredentials>,
+        key: &RootKey,
+    ) -> io::Result<bool> {
+        let stored = read(&folder.join(FILE_NAME))?;
+        let data_keys = credentials.map(|own| own.secrets.data_keys);
+        let data_keys = Vec::from_iter(data_keys.unwrap_or_default());
+        let alias = alias_for_key(&stored, &data_keys, &key.id, &key.secret)?;
+        Ok(aliases_in(&stored).any(|stored_alias| stored_alias == alias))
+    }
+
     /// Writes the file of aliases from a backup, whose content is `stored`, into a data folder.
     pub fn import(folder: &Path, stored: &str) -> io::Result<()> {
         if stored.is_empty() {
@@ -215,7 +235,7 @@ async fn revoke_and_save(
         if is_revoked(driver, alias) {
             continue;
         }
-        // A node that merely lacks the root key, perhaps by mistake, ends only its own links.
+        // A node that has dropped the root key ends only its own links.
         let change = if has_root_key {
             LedgerChange::RevokeRootKey(alias)
         } else {

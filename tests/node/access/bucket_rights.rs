@@ -144,7 +144,7 @@ fn shared_caches_and_other_origins_get_nothing_private() {
 #[test]
 fn in_an_open_network_everybody_reads_a_bucket_except_scripts_of_other_origins() {
     let _world = virtual_time();
-    let node = Node::alone();
+    let node = Node::start(&["--no-bootstrap", "--open"]);
     node.put("/files/a", b"x");
     let by_guid = format!("/blobs/{}", node.get("/files/a").header("blob"));
     for path in [

@@ -162,7 +162,7 @@ fn a_node_joins_with_a_folder_of_an_open_network_and_at_last_though_it_was_late_
     guest.introduce(&other);
     let used = invitation(&founder);
     guest.server.kill();
-    guest.restart_with(&["--join", &used]);
+    guest.restart_with(&["--join", &used, "--old-blobs", "private"]);
     eventually("what it had is everywhere inside", || {
         founder.read(&blob).body == b"from outside"
     });

@@ -1,6 +1,12 @@
 //! Tests which settings lock a node, and that a node with a root key never ends up in a network
 //! that anybody can join.
 
+mod old_blobs;
+mod openness;
+mod paths;
+mod root_key_in_use;
+mod strangers;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -20,10 +26,7 @@ const AWS_KEY: &str = "admin:password123";
 
 /// Starts a node that listens on all interfaces, and logs to `log`.
 fn on_all_interfaces(variables: &[(&str, &str)], flags: &[&str], log: &Path) -> Node {
-    let variables = variables
-        .iter()
-        .map(|&(name, value)| (name.into(), value.into()))
-        .collect();
+    let variables = owned(variables);
     let flags = ["--log", "info"]
         .iter()
         .chain(flags)
@@ -58,6 +61,19 @@ pub(super) fn with_root_key(key: &str, data: &Path, flags: &[&str]) -> Command {
     command
 }
 
+/// The command of a node in the folder `data` that logs nothing.
+fn quiet_node(data: &Path, flags: &[&str]) -> Command {
+    let mut command = node_command();
+    command.args(["node", "--log", "off", "--data"]).arg(data);
+    command.args(flags);
+    command
+}
+
+fn owned(variables: &[(&str, &str)]) -> Vec<(String, String)> {
+    let pairs = variables.iter();
+    Vec::from_iter(pairs.map(|&(name, value)| (name.into(), value.into())))
+}
+
 #[test]
 fn two_variables_lock_a_node_on_all_interfaces_and_it_stays_locked_without_them() {
     let log = tempfile::NamedTempFile::new().unwrap();
@@ -85,13 +101,8 @@ fn two_variables_lock_a_node_on_all_interfaces_and_it_stays_locked_without_them(
         logged.contains("\"admin\"") && !logged.contains("password123"),
         "{logged}"
     );
-    for (variables, status) in [
-        (
-            AWS.map(|(name, value)| (name.into(), value.into())).into(),
-            200,
-        ),
-        (vec![], 401),
-    ] {
+    let dropped = [("GOSSIP_CDN_DROP_ROOT_KEY", "true")];
+    for (variables, status) in [(owned(&AWS), 200), (owned(&dropped), 401)] {
         node.server.kill();
         node.restart_with_variables(variables);
         node.server.url = node.server.url.replace("0.0.0.0", "127.0.0.1");
@@ -118,7 +129,7 @@ fn an_open_node_beyond_loopback_says_so_and_creates_each_of_its_buckets() {
     ];
     let node = on_all_interfaces(
         &variables,
-        &["--no-bootstrap", "--advertise", "http://127.0.0.1:1"],
+        &["--no-bootstrap", "--open", "--advertise=http://127.0.0.1:1"],
         log.path(),
     );
     logs(log.path(), "the demo's key cannot be a root key");
@@ -159,7 +170,7 @@ fn a_root_key_is_refused_with_the_folder_of_an_open_network_until_the_operator_c
     node.restart();
     assert_eq!(node.get(&blob).status, 200, "the folder is still open");
     node.server.terminate();
-    for flags in [&["--closed"][..], &[]] {
+    for flags in [&["--closed", "--old-blobs=private"][..], &[]] {
         let server = Server::start(&mut with_root_key(ROOT, &node.data, flags));
         let status = |headers: &[(&str, &str)]| {
             send("GET", &format!("{}{blob}", server.url), headers, None).status
@@ -185,20 +196,22 @@ fn a_root_key_is_refused_with_a_bootstrap_node() {
 }
 
 #[test]
-fn a_variable_that_is_no_setting_is_named_in_the_log() {
+fn a_locked_node_only_warns_of_unknown_and_empty_variables() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let variables = [
         ("GOSSIP_CDN_ROOTKEY", "misspelt"),
+        ("GOSSIP_CDN_OLD_SECRET", ""),
         ("GOSSIP_CDN_ZONE", "office"),
         ("GOSSIP_CDN_KEEP_LAST", "3"),
     ];
     let _node = Node::start_with(Start {
-        flags: vec!["--no-bootstrap".into(), "--log".into(), "info".into()],
+        flags: vec!["--closed".into(), "--log".into(), "info".into()],
         variables: Vec::from(variables.map(|(name, value)| (name.into(), value.into()))),
         log: Some(log.path().into()),
         ..Start::default()
     });
     logs(log.path(), "ignoring GOSSIP_CDN_ROOTKEY");
+    logs(log.path(), "ignoring GOSSIP_CDN_OLD_SECRET, which is empty");
     let text = fs::read_to_string(log.path()).unwrap();
     assert_eq!(text.matches("is no setting").count(), 1, "{text}");
 }

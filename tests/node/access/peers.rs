@@ -225,10 +225,11 @@ fn the_later_of_two_networks_with_one_secret_stops_for_good_and_keeps_its_data()
     assert_serves_nothing(&founder, "Nothing was deleted");
 
     founder.server.kill();
-    founder.restart_with_variables(vec![
+    let secrets = vec![
         ("GOSSIP_CDN_SECRET".to_owned(), new_secret()),
         ("GOSSIP_CDN_OLD_SECRET".to_owned(), secret),
-    ]);
+    ];
+    founder.restart_with_variables([secrets, root_key_variables(ROOT)].concat());
     eventually("with another secret, its files can be read", || {
         founder.read(&new).body == b"new"
     });

@@ -437,7 +437,7 @@ fn a_node_beyond_loopback_warns_of_what_anybody_can_do_there_unless_it_is_locked
         log.lines()
             .any(|line| line.contains("WARN") && line.to_lowercase().contains("anybody"))
     };
-    let open = logged_at_the_start(&[]);
+    let open = logged_at_the_start(&["--open"]);
     let locked = logged_at_the_start(&["--closed"]);
     assert!(warns(&open), "{open}");
     assert!(!warns(&locked), "{locked}");

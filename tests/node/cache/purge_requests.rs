@@ -172,7 +172,7 @@ fn an_open_node_that_others_can_reach_lets_nobody_name_addresses() {
     let _world = virtual_time();
     let mut node = Node::start_with(Start {
         listen: "0.0.0.0:0".into(),
-        flags: ["--no-bootstrap", "--advertise", "http://127.0.0.1:1"]
+        flags: ["--no-bootstrap", "--open", "--advertise=http://127.0.0.1:1"]
             .map(Into::into)
             .into(),
         ..Start::default()

@@ -122,7 +122,8 @@ impl Offsite {
     }
 
     fn start(&self, data: &str) -> Node {
-        Node::start_in(self.path(data).as_ref(), &["--no-bootstrap"])
+        let flags = ["--no-bootstrap", "--drop-root-key"];
+        Node::start_in(self.path(data).as_ref(), &flags)
     }
 
     /// The size and the path of each object, the largest last.

@@ -213,6 +213,7 @@ fn a_restriction_that_could_not_hold_is_refused() {
         listen: "0.0.0.0:0".into(),
         flags: vec![
             "--no-bootstrap".into(),
+            "--open=local".into(),
             "--advertise=http://127.0.0.1:9".into(),
         ],
         ..Start::default()

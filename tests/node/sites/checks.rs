@@ -257,7 +257,10 @@ fn doctor_names_a_missing_certificate_with_the_error_of_its_order() {
 #[test]
 fn a_node_whose_sites_anybody_can_change_calls_nobody_and_shows_no_address() {
     let _world = virtual_time();
-    let node = node_at("0.0.0.0:7701", &["--advertise", "http://127.0.0.2:7701"]);
+    let node = node_at(
+        "0.0.0.0:7701",
+        &["--open=local", "--advertise=http://127.0.0.2:7701"],
+    );
     node.apply_site("shop", "domains = ['intranet.test']");
     let dns = &checks(&node, "")["names"][0]["dns"];
     assert_eq!(dns["state"], "unknown", "a call would have found the node");

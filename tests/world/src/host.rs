@@ -120,10 +120,18 @@ impl Host for Simulated {
         }
     }
 
-    /// There is no default route.
+    /// Only a machine that was given an address has a default route.
     fn local_ip_towards(&self, destination: SocketAddr) -> Option<IpAddr> {
         let ip = destination.ip();
-        (ip.is_loopback() || ip.is_unspecified()).then(|| loopback_like(destination))
+        if ip.is_loopback() || ip.is_unspecified() {
+            return Some(loopback_like(destination));
+        }
+        let (own, _prefix) = self.machine.network.interface(self.machine.id)?;
+        Some(own)
+    }
+
+    fn subnets(&self) -> Vec<(IpAddr, u8)> {
+        Vec::from_iter(self.machine.network.interface(self.machine.id))
     }
 
     fn before_access(&self, path: &Path, access: Access) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! A simulated machine, and the faults of its clock, its disks and its links.
 
 use std::io;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,6 +70,12 @@ impl Machine {
             network: Arc::clone(network),
             faults: Arc::new(Mutex::new(faults)),
         }
+    }
+
+    /// Gives it an address in a subnet with that prefix length, and a default route. Its later
+    /// connections come from that address, and not from loopback.
+    pub fn set_address(&self, address: IpAddr, prefix: u8) {
+        self.network.set_interface(self.id, address, prefix);
     }
 
     /// Stops all traffic with `other`, silently. Connections that outlast the cut lose no bytes.

@@ -52,6 +52,8 @@ struct State {
     received_bytes: Vec<usize>,
     /// By the lower and the higher id. Links that have never had a fault are absent.
     links: BTreeMap<[MachineId; 2], Link>,
+    /// The address and the prefix length of each machine that has one besides loopback.
+    interfaces: BTreeMap<MachineId, (IpAddr, u8)>,
     listeners: BTreeMap<SocketAddr, Weak<Backlog>>,
     connections: Vec<Weak<Connection>>,
     next_listening_port: u16,
@@ -68,6 +70,7 @@ impl Network {
         let state = State {
             received_bytes: Vec::new(),
             links: BTreeMap::new(),
+            interfaces: BTreeMap::new(),
             listeners: BTreeMap::new(),
             connections: Vec::new(),
             next_listening_port: FIRST_LISTENING_PORT,
@@ -84,6 +87,15 @@ impl Network {
         let mut state = self.state.lock();
         state.received_bytes.push(0);
         MachineId(state.received_bytes.len() - 1)
+    }
+
+    pub(crate) fn set_interface(&self, machine: MachineId, address: IpAddr, prefix: u8) {
+        let interfaces = &mut self.state.lock().interfaces;
+        interfaces.insert(machine, (address, prefix));
+    }
+
+    pub(crate) fn interface(&self, machine: MachineId) -> Option<(IpAddr, u8)> {
+        self.state.lock().interfaces.get(&machine).copied()
     }
 
     pub(crate) fn count_received(&self, machine: MachineId, bytes: usize) {
@@ -185,9 +197,13 @@ impl Network {
         let mut state = self.state.lock();
         let port = state.next_outgoing_port;
         state.next_outgoing_port = port.checked_add(1).unwrap_or(FIRST_OUTGOING_PORT);
+        let source = match state.interfaces.get(&machine) {
+            Some((own, _prefix)) => *own,
+            None => loopback_like(address),
+        };
         let client = Endpoint {
             machine,
-            address: SocketAddr::new(loopback_like(address), port),
+            address: SocketAddr::new(source, port),
         };
         let server = Endpoint {
             machine: listener.machine,

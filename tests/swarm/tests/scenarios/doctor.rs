@@ -440,6 +440,7 @@ fn a_journal_is_truncated() {
     let words = ["node", "--log", "off", "--data"];
     let mut command = node_command();
     command.env("GOSSIP_CDN_SECRET", &peers.secret);
+    command.envs(root_key_variables(ROOT));
     let error = refusal(command.args(words).arg(&data));
     assert!(
         error.contains("journal is truncated") && error.contains("--peers"),
