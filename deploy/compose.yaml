@@ -10,6 +10,7 @@ x-environment: &environment
   GOSSIP_CDN_ROOT_SECRET: ${GOSSIP_CDN_ROOT_SECRET:?set the secret of the root key}
   GOSSIP_CDN_SECRET: ${GOSSIP_CDN_SECRET:?set the network secret, which `gossip-cdn secret --new` prints}
   GOSSIP_CDN_OLD_SECRET: ${GOSSIP_CDN_OLD_SECRET:-}
+  GOSSIP_CDN_KEEP_KEYS: ${GOSSIP_CDN_KEEP_KEYS:-}
   GOSSIP_CDN_PEERS: node1,node2,node3
   S3_BUCKET: app,logs
 

@@ -262,14 +262,19 @@ fn key_table(keys: Vec<AccessKeyResponse>) -> String {
             (Some(used), Some(limit)) => format!("{} of {}", bytes(used), bytes(limit)),
             _ => String::new(),
         };
+        let state = if key.ends_with_old_secret {
+            "ends with the old secret"
+        } else {
+            key.state.name()
+        };
         rows.push(vec![
             key.id,
             key.name,
             key.may.join(" "),
             key.until.unwrap_or_else(|| "-".to_owned()),
             match key.successor {
-                Some(successor) => format!("{}, rotated to {successor}", key.state.name()),
-                None => key.state.name().to_owned(),
+                Some(successor) => format!("{state}, rotated to {successor}"),
+                None => state.to_owned(),
             },
             to_the_second(key.last_used.as_deref()),
             usage,

@@ -37,7 +37,7 @@ use clap::Args;
 use gossip_cdn_dns::DnsConfig;
 use gossip_cdn_platform::host;
 use gossip_cdn_protocol::log::tail::Retention;
-use gossip_cdn_protocol::model::admission::Invitation;
+use gossip_cdn_protocol::model::admission::{Invitation, RoutineChange};
 use gossip_cdn_protocol::model::layout::{CopyCount, PlacementConfig};
 use gossip_cdn_protocol::model::member::{MAX_NAME, is_node_name};
 use gossip_cdn_schema::setup::Setup;
@@ -99,6 +99,8 @@ pub struct NodeConfig {
     pub join: Option<Result<Invitation, ConfigError>>,
     /// The network secret, and the one that it replaces.
     pub secrets: Option<Secrets>,
+    /// The change of the network secret that keeps access keys and shared links.
+    pub routine_change: Option<RoutineChange>,
     /// The hosts and ports of the nodes that this one looks for, which may include itself.
     pub peers: Vec<String>,
     /// The base URL under which other nodes reach this one, if it does not follow from `listen`.
@@ -282,6 +284,7 @@ impl NodeConfig {
             public_blobs: args.public_blobs,
             plain_keys: args.plain_keys,
             setup: args.apply.as_deref().map(secret::read_setup).transpose()?,
+            routine_change: secret::routine_change(&args)?,
             new_key: args.new_key,
             max_blob: limits::max_blob(&args)?,
             max_uploads: limits::max_uploads(&args)?,

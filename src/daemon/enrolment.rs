@@ -160,6 +160,7 @@ impl Opening<'_> {
             fresh_key: self.fresh_key,
             new_key: config.new_key,
             entry,
+            routine_change: config.routine_change,
             trash: TrashPeriod::USUAL,
             refuses_open_folder: has_key_or_secret && !may_leave_open_network,
             refuses_open_files: may_leave_open_network && config.old_blobs.is_none(),
@@ -360,8 +361,8 @@ fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), Sta
     }
     if credentials.former.is_some() {
         tracing::warn!(
-            "the old network secret still counts for known members; remove GOSSIP_CDN_OLD_SECRET \
-             when all nodes have the new one"
+            "the old network secret still counts for known members; `gossip-cdn doctor` says \
+             when to remove GOSSIP_CDN_OLD_SECRET, and which access keys will end then"
         );
     }
     Ok(())

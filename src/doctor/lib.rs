@@ -19,6 +19,7 @@ pub mod names;
 mod origins;
 mod reachability;
 mod readiness;
+mod secret;
 mod sites;
 mod storage;
 mod uploads;
@@ -306,6 +307,7 @@ async fn inspect_network(
     }
 
     findings.extend(members::check(&status.standing, &known));
+    findings.extend(secret::check(client, &status.standing, &known).await);
     findings.extend(disks::check_failed(&known, &map));
     if let Some(placement) = placement {
         findings.extend(disks::check_full(placement, &known, &map));

@@ -7,7 +7,7 @@ use gossip_cdn_client::client::printable;
 use gossip_cdn_model::admission::NotAdmitted;
 use gossip_cdn_model::member::UPGRADE_ADVICE;
 use gossip_cdn_platform::url::BaseUrl;
-use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Expelled, Left, Suspect};
+use gossip_cdn_schema::members::MemberStatus::{Alive, Dead, Left, Suspect};
 use gossip_cdn_schema::members::{MemberResponse, Members};
 use gossip_cdn_schema::status::{RefusalReason, Standing, StatusResponse};
 
@@ -51,8 +51,6 @@ pub(super) fn check(standing: &Standing, known: &Members) -> Vec<Finding> {
     }
     findings.extend(check_foreign_callers(standing, known));
     findings.extend(check_secret(standing, known));
-    findings.extend(check_exposed_secret(known));
-    findings.extend(check_old_secret(standing, known));
     findings.extend(check_set_aside_database(standing));
     findings
 }
@@ -268,59 +266,6 @@ fn check_secret(standing: &Standing, known: &Members) -> Option<Finding> {
         return Some(Finding::warning("secret", detail, remedy));
     }
     None
-}
-
-/// Warns about expelled nodes that have the current network secret. An expulsion does not remove
-/// the secret from the machine.
-fn check_exposed_secret(known: &Members) -> Option<Finding> {
-    let ids: Vec<String> = known
-        .members
-        .iter()
-        .filter(|member| member.state == Expelled && known.is_own(member))
-        // The owner key comes from the network secret. An outdated member has only the old one.
-        .filter(|member| member.has_owner_key && !member.outdated)
-        .map(|member| member.id.clone())
-        .collect();
-    if ids.is_empty() {
-        return None;
-    }
-    let detail = format!(
-        "the machines of these expelled nodes have the network secret, and can add nodes: {}",
-        comma_list(&ids)
-    );
-    let remedy = "replace the secret: see \"If a machine is stolen\" in docs/failures.md";
-    Some(Finding::warning("secret", detail, remedy))
-}
-
-/// Warns while the old network secret is still accepted, because until then the new secret protects
-/// nothing.
-fn check_old_secret(standing: &Standing, known: &Members) -> Option<Finding> {
-    if !standing.has_old_secret {
-        return None;
-    }
-    let outdated_addresses: Vec<String> = known
-        .current()
-        .filter(|member| member.outdated)
-        .map(|member| member.address.clone())
-        .collect();
-    if standing.keys.unsaved {
-        let detail = "the old network secret still counts, and only it opens what was encrypted \
-                      before";
-        let remedy = "keep GOSSIP_CDN_OLD_SECRET until a majority of the voters is running, and \
-                      this warning has changed";
-        return Some(Finding::warning("secret", detail, remedy));
-    }
-    if outdated_addresses.is_empty() {
-        let detail = "the old network secret still counts; all members have the new one";
-        let remedy = "restart your nodes one at a time without GOSSIP_CDN_OLD_SECRET";
-        return Some(Finding::warning("secret", detail, remedy));
-    }
-    let detail = format!(
-        "the old network secret still counts; these lack the new one: {}",
-        comma_list(&outdated_addresses)
-    );
-    let remedy = "restart these nodes with the new secret, or with a new invitation";
-    Some(Finding::warning("secret", detail, remedy))
 }
 
 /// Warns if the node has set a damaged database aside.

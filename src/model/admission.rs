@@ -34,6 +34,7 @@ mod credentials;
 pub mod founding;
 mod invitation;
 mod proof;
+mod routine;
 mod secret;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +47,7 @@ pub use self::credentials::{
 };
 pub use self::invitation::{Entrance, FORMAT, Invitation, InvitationError, MAX_ENTRANCES};
 pub use self::proof::{Alternate, Expulsion, MAX_SUCCESSORS, Proof, Scope, Successor};
+pub use self::routine::RoutineChange;
 pub use self::secret::{NetworkSecret, SecretError};
 use crate::ids::{NetworkId, NodeId, PublicKey};
 use crate::member::Member;

@@ -44,6 +44,10 @@ const ID_PREFIX: &str = "GCDN";
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyId(pub u64);
 
+/// The fingerprint of an owner's key, and the number of expulsions under that key. Every access key
+/// and stored link names the generation in which it was made.
+pub type KeyGeneration = (u32, usize);
+
 /// The key that created a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,7 +98,7 @@ pub struct IssuedKey {
     /// invalidates the key.
     pub expulsions: usize,
     /// The fingerprint of the owner's key when the key was issued. Replacing the owner's secret
-    /// invalidates the key.
+    /// invalidates the key, unless that change is routine.
     pub owner_key: u32,
     /// Who has issued the key, and when.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -154,8 +158,13 @@ impl IssuedKey {
         inherited.unwrap_or_else(|| self.public_id())
     }
 
-    /// Returns whether this key exists only to sign temporary keys, which its empty scope shows. No
-    /// client gets its secret.
+    /// Returns the generation in which this key was issued.
+    pub fn generation(&self) -> KeyGeneration {
+        (self.owner_key, self.expulsions)
+    }
+
+    /// Returns whether this key belongs to the nodes themselves, which its empty scope shows. No
+    /// client gets its secret. While it is valid, it signs temporary keys.
     pub fn is_signer(&self) -> bool {
         self.scope.is_empty()
     }

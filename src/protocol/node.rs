@@ -53,6 +53,7 @@ use self::membership::{StoredMembers, key_change_error};
 pub use self::missed::MissedRestrictions;
 use self::persists::{AfterPersist, RecordUpdate};
 pub use self::readiness::{Acceptance, STARTUP_WAIT};
+pub use self::secret::outgoing_secret;
 use crate::calls::{ClientCall, OwnCall, PeerCall, PersistId, Sequence};
 use crate::io::{
     AdoptError, CallError, Counters, Event, ForgetError, Input, Misbehaviour, NoHolder, Outbox,

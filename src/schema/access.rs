@@ -61,6 +61,9 @@ pub struct AccessKeyResponse {
     pub issuer: String,
     /// Whether the key works.
     pub state: KeyState,
+    /// Whether the key works only until the old network secret is removed from the settings.
+    #[serde(default)]
+    pub ends_with_old_secret: bool,
     /// The key or the person who has issued it, or null if that is unknown.
     pub created_by: Option<String>,
     /// When it was issued, or null if that is unknown.
@@ -79,7 +82,7 @@ pub enum KeyState {
     Valid,
     /// Its time is over.
     Expired,
-    /// A node that knew the secret was expelled.
+    /// A node that knew the secret was expelled, or the network secret was replaced after a theft.
     Exposed,
 }
 

@@ -33,6 +33,17 @@ impl Members {
         })
     }
 
+    /// Returns the ids of the expelled nodes whose machines have the present network secret.
+    pub fn expelled_with_secret(&self) -> Vec<String> {
+        self.members
+            .iter()
+            .filter(|member| member.state == MemberStatus::Expelled && self.is_own(member))
+            // The owner key comes from the network secret. An outdated member has only the old one.
+            .filter(|member| member.has_owner_key && !member.outdated)
+            .map(|member| member.id.clone())
+            .collect()
+    }
+
     /// Counts the current members that have the owner key of the node that sent the list.
     pub fn key_holders(&self) -> usize {
         self.current()

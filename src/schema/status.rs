@@ -204,6 +204,10 @@ pub struct Standing {
     /// Whether the network secret is being replaced, and the old one still counts for known
     /// members.
     pub has_old_secret: bool,
+    /// Whether the last change of the network secret was routine, so that the access keys and
+    /// shared links from before it do not need the old secret.
+    #[serde(default)]
+    pub keeps_earlier_keys: bool,
     /// What is wrong with the keys that encrypt this owner's files.
     pub keys: KeyStanding,
     /// Whether the node is locked, and its settings would make it begin a network of its own if its

@@ -36,6 +36,7 @@
 pub mod checked_json;
 pub(super) mod faults;
 pub(super) mod formats;
+pub(crate) mod new_secret;
 pub(super) mod secrets;
 pub mod set_aside;
 
@@ -126,6 +127,21 @@ pub enum OpenError {
          Remove GOSSIP_CDN_SECRET, or set it to what `gossip-cdn secret` prints at this node"
     )]
     OtherGuestSecret,
+    /// It would get a new secret, and the options call another change of the secret routine.
+    #[error(
+        "GOSSIP_CDN_KEEP_KEYS is for another change of the network secret than the one that this \
+         node would make; nothing was changed. To keep access keys and shared links, use all the \
+         settings from one run of `gossip-cdn secret --rotate`. After a theft, or if this node has \
+         missed an earlier change, remove GOSSIP_CDN_KEEP_KEYS"
+    )]
+    OtherChange,
+    /// Its ledger has no room for what a routine change of the secret must note.
+    #[error(
+        "there are too many access keys to keep them under a new network secret; nothing was \
+         changed. Start this node with its previous settings, and revoke the keys that you no \
+         longer need"
+    )]
+    TooManyKeys,
     /// Its keys are encrypted with a secret that the options lack.
     #[error(
         "the keys in the data folder {} are encrypted with a network secret that is not in the \

@@ -107,7 +107,9 @@ use folder::faults::Faults;
 pub use folder::secrets::EncryptedFolder;
 pub use folder::{OpenError, checked_json, make_dir};
 use gossip_cdn_platform::threads::spawn_blocking;
-use gossip_cdn_protocol::model::admission::{Credentials, Enrolment, NodeCredentials};
+use gossip_cdn_protocol::model::admission::{
+    Credentials, Enrolment, NodeCredentials, RoutineChange,
+};
 use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::model::item::{ItemHasher, RecordKey};
 use gossip_cdn_protocol::model::layout::SuspectCause;
@@ -194,6 +196,8 @@ pub struct Options {
     /// How the node comes into a closed network, or which key of that network it trusts from now
     /// on.
     pub entry: Option<Enrolment>,
+    /// The change of the network's key that keeps access keys, links and the node's own key.
+    pub routine_change: Option<RoutineChange>,
     /// Whether to fail with [`OpenError::OpenNetwork`] if a node of an open network has used the
     /// folder.
     pub refuses_open_folder: bool,
@@ -218,6 +222,7 @@ impl Options {
             fresh_key,
             new_key: false,
             entry: None,
+            routine_change: None,
             refuses_open_folder: false,
             refuses_open_files: false,
             folder_keys: FolderKeys::default(),
@@ -565,15 +570,7 @@ impl Store {
 
     /// Returns the persisted members, in the order of their node ids.
     pub fn members(&self) -> Result<Vec<Member>, StoreError> {
-        reading(|| {
-            let view = self.shared.view()?;
-            let mut members = Vec::new();
-            for row in view.range(tables::MEMBERS, ..)? {
-                let (_, json) = row?;
-                members.push(tables::from_json(json.value())?);
-            }
-            Ok(members)
-        })
+        reading(|| self.shared.view()?.members())
     }
 
     /// Returns the addresses that were introduced by hand and have never answered.

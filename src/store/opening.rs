@@ -47,6 +47,7 @@ use super::database::{self, Database};
 use super::disks::Disks;
 use super::disks::removal::{Reason, Removal};
 use super::folder::faults::Faults;
+use super::folder::new_secret::{self, SecretChange};
 use super::folder::{Folder, at, formats, secrets};
 use super::incoming::arrivals::Arrivals;
 use super::journal::{CAPACITY, Journal};
@@ -593,7 +594,7 @@ pub(super) fn journal_key(db: &redb::Database) -> Result<Option<[u8; 32]>, Error
 }
 
 /// Returns the identity of this node in its next incarnation. The node takes the fresh key of
-/// `options` if it has no key yet, or if its network's secret has been replaced.
+/// `options` if it has no key yet, or if its network's secret has been replaced after a theft.
 fn next_identity(view: &View, options: &Options) -> Result<Identity, Error> {
     let mut secret = options.fresh_key;
     let mut incarnation: u64 = 0;
@@ -609,12 +610,17 @@ fn next_identity(view: &View, options: &Options) -> Result<Identity, Error> {
         && let Some(entry) = &options.entry
         && credentials.are_exposed_by(entry)
     {
-        // The old key signs the new one. If it can sign no further key, the node gets a new id.
-        let new_key = SecretKey::from(options.fresh_key).public();
-        if let Some(rotated) = credentials.rotated(&secret.into(), new_key) {
-            *credentials = rotated;
+        if options.routine_change.is_some() {
+            // `reason_to_refuse` checks that it names this very change.
+            *credentials = credentials.readmitted(&secret.into(), entry);
+        } else {
+            // The old key signs the new one. If it can sign no further key, the node gets a new id.
+            let new_key = SecretKey::from(options.fresh_key).public();
+            if let Some(rotated) = credentials.rotated(&secret.into(), new_key) {
+                *credentials = rotated;
+            }
+            secret = options.fresh_key;
         }
-        secret = options.fresh_key;
     }
     Ok(Identity::new(
         secret,
@@ -682,6 +688,13 @@ fn reason_to_refuse(
         ));
     }
 
+    if let Some(before) = &stored_credentials(view, options)?
+        && let Some(after) = &identity.node_credentials
+        && let Some(refusal) = (SecretChange { before, after }).refusal(view, options)?
+    {
+        return Ok(Some(refusal));
+    }
+
     // A guest may not bring blobs into the network that it joins.
     let usage: Usage = view.meta(tables::USAGE)?.unwrap_or_default();
     let has_records = usage.live_blobs + usage.tombstones > 0;
@@ -735,23 +748,25 @@ fn enrolment_rows(
         rows.push((tables::CONTACTS, tables::to_json(&[], &contacts)?));
     }
 
-    let old_credentials = view.meta::<NodeCredentials>(tables::CREDENTIALS)?;
     let Some(credentials) = &identity.node_credentials else {
         return Ok(rows);
     };
-    let fingerprint = credentials.owner_fingerprint();
-    if secrets::is_key_exposed(view, identity, &options.folder_keys)? {
+    let mut is_exposed = secrets::is_key_exposed(view, identity, &options.folder_keys)?;
+    let mut ledger: Ledger = view.secret_json(options, tables::LEDGER)?;
+    if let Some(before) = &stored_credentials(view, options)?
+        && before.owner_fingerprint() != credentials.owner_fingerprint()
+    {
+        let change = SecretChange {
+            before,
+            after: credentials,
+        };
+        change.apply(view, options, &mut ledger)?;
+        is_exposed |= change.keeps_plain_key(view, options)?;
+    }
+    new_secret::warn_if_too_late(credentials, options, &ledger);
+    if is_exposed {
         let owner = credentials.owner_public_key();
         rows.push((tables::EXPOSED_UNDER, tables::to_json(&[], &owner)?));
-    }
-    let has_same_secret = old_credentials.is_some_and(|old| old.owner_fingerprint() == fingerprint);
-    let mut ledger: Ledger = view.secret_json(options, tables::LEDGER)?;
-    if !has_same_secret {
-        // The owner's secret has just changed, so no node with the new secret has given this node
-        // an access key yet. Any access key that names the new secret was therefore planted by a
-        // thief of the old one, and is removed.
-        ledger.retain(|key| key.owner_key != fingerprint);
-        ledger.retain_data_key_of(credentials.owner_public_key());
     }
     if let Some(data_key) = credentials.data_key() {
         ledger.set_data_key(data_key);

@@ -49,7 +49,8 @@ function table(keys, done) {
 
 const nameOf = (key) => tame(key.name || key.id);
 
-function expiry({ state, until }) {
+function expiry({ state, until, ends_with_old_secret: isEnding }) {
+  if (isEnding) return texts.ending;
   if (state !== 'valid') return h('span', { className: 'dead' }, texts.states[state]);
   return until ? date(until) : texts.never;
 }

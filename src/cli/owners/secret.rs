@@ -1,11 +1,12 @@
-//! The `secret` command: prints a new network secret, or the settings with which more nodes join a
-//! running one.
+//! The `secret` command: prints a new network secret, the settings with which more nodes join a
+//! running network, or those that change its secret routinely.
 
 use awc::http::Method;
 use clap::Args;
-use gossip_cdn_model::admission::NetworkSecret;
+use gossip_cdn_model::admission::{NetworkSecret, RoutineChange};
 use gossip_cdn_platform::clock;
-use gossip_cdn_schema::members::NetworkSettings;
+use gossip_cdn_schema::members::{Members, NetworkSettings};
+use gossip_cdn_schema::status::StatusResponse;
 use serde_json::{Value, json};
 
 use crate::error::{CommandError, Tally};
@@ -22,6 +23,10 @@ pub struct SecretArgs {
     /// Print a new secret, even if a node runs on this machine
     #[arg(long, conflicts_with = "hosts")]
     new: bool,
+    /// Print the settings for a routine change of the secret, which keeps access keys and shared
+    /// links. Not after a theft
+    #[arg(long, conflicts_with_all = ["hosts", "new"])]
+    rotate: bool,
     #[command(flatten)]
     connection: Connection,
 }
@@ -30,6 +35,9 @@ pub struct SecretArgs {
 pub(crate) async fn run(screen: &Screen, arguments: SecretArgs) -> Outcome {
     if arguments.new {
         return print_new_secret(screen);
+    }
+    if arguments.rotate {
+        return print_rotation(screen, arguments.connection).await;
     }
 
     // Hosts or a node on the command line show that the user means a running network.
@@ -53,11 +61,70 @@ pub(crate) async fn run(screen: &Screen, arguments: SecretArgs) -> Outcome {
 
 /// Generates a random network secret, and prints it.
 fn print_new_secret(screen: &Screen) -> Outcome {
-    let random = clock::entropy()
-        .map_err(|error| CommandError::Failed(format!("cannot get random bytes: {error}")))?;
-    let secret = NetworkSecret::new(random).reveal();
+    let secret = random_secret()?.reveal();
     screen.show(&json!({ "GOSSIP_CDN_SECRET": secret }), &secret)?;
     Ok(Tally::default())
+}
+
+fn random_secret() -> Result<NetworkSecret, CommandError> {
+    let random = clock::entropy()
+        .map_err(|error| CommandError::Failed(format!("cannot get random bytes: {error}")))?;
+    Ok(NetworkSecret::new(random))
+}
+
+/// Prints the settings with which the nodes change their secret, and keep access keys and shared
+/// links. Fails if the secret is being changed already, or is known to be in other hands.
+async fn print_rotation(screen: &Screen, connection: Connection) -> Outcome {
+    let client = connection.owner().await?;
+    let settings: NetworkSettings = client.change(Method::POST, "/-/secret").await?;
+    let status: StatusResponse = client.json("/-/status").await?;
+    let members: Members = client.json("/-/members").await?;
+    let old = settings
+        .secret
+        .parse::<NetworkSecret>()
+        .map_err(|error| CommandError::Failed(error.to_string()))?;
+
+    if old.network_of_guest().is_some() {
+        let why = "only the founder of a network can change its secret";
+        return Err(CommandError::Failed(why.to_owned()));
+    }
+    if status.standing.has_old_secret {
+        let why = "the last change of the secret is not finished: `gossip-cdn doctor` names its \
+                   next step";
+        return Err(CommandError::Failed(why.to_owned()));
+    }
+    let expelled = members.expelled_with_secret();
+    if !expelled.is_empty() {
+        return Err(CommandError::Failed(format!(
+            "the machines of these expelled nodes have the secret, so a thief may know your access \
+             keys: {}. Follow \"If a machine is stolen\" in docs/failures.md instead",
+            printable(&expelled.join(", "))
+        )));
+    }
+
+    let new = random_secret()?;
+    let change = RoutineChange::between(old.network_key(), new.network_key());
+    let variables = vec![
+        ("GOSSIP_CDN_SECRET", new.reveal()),
+        ("GOSSIP_CDN_OLD_SECRET", old.reveal()),
+        ("GOSSIP_CDN_KEEP_KEYS", change.to_string()),
+    ];
+    print_variables(screen, variables)?;
+    screen.note(
+        "Nothing has changed yet. Give all nodes these settings, and restart them one at a time. \
+         Invited nodes and guests need GOSSIP_CDN_KEEP_KEYS and a new invitation instead. Then \
+         follow `gossip-cdn doctor`.",
+    );
+    Ok(Tally::default())
+}
+
+/// Prints settings as the lines of an environment file.
+fn print_variables(screen: &Screen, variables: Vec<(&str, String)>) -> Result<(), CommandError> {
+    let text: String = variables
+        .iter()
+        .map(|(name, value)| format!("{name}={value}\n"))
+        .collect();
+    screen.show(&Value::from_iter(variables), &text)
 }
 
 /// Prints a network's settings as environment variables, with `new_hosts` added to its peers.
@@ -81,11 +148,7 @@ fn print_settings(screen: &Screen, settings: NetworkSettings, new_hosts: Vec<Str
         variables.push(("GOSSIP_CDN_ROOT_KEY", printable(&key.id)));
         variables.push(("GOSSIP_CDN_ROOT_SECRET", printable(&key.secret)));
     }
-    let text: String = variables
-        .iter()
-        .map(|(name, value)| format!("{name}={value}\n"))
-        .collect();
-    screen.show(&Value::from_iter(variables), &text)?;
+    print_variables(screen, variables)?;
 
     screen.note(if has_several_peers {
         "Give all nodes these settings, this one included, and restart them one at a time. Keep \

@@ -405,6 +405,15 @@ pub struct NodeArgs {
         help_heading = "Access"
     )]
     pub(super) apply: Option<PathBuf>,
+    /// Keep access keys and shared links at this routine change of the network secret. `gossip-cdn
+    /// secret --rotate` prints the value
+    #[arg(
+        long,
+        value_name = "CHANGE",
+        env = "GOSSIP_CDN_KEEP_KEYS",
+        help_heading = "Network"
+    )]
+    pub(super) keep_keys: Option<String>,
     /// In a closed network: rotate this node's key. The node keeps its id, voting role and blobs.
     /// Use for one start only
     #[serde(skip)]
@@ -655,6 +664,7 @@ impl NodeArgs {
             public_blobs: self.public_blobs || file.public_blobs,
             plain_keys: self.plain_keys || file.plain_keys,
             apply: self.apply.or(file.apply),
+            keep_keys: self.keep_keys.or(file.keep_keys),
             new_key: self.new_key,
             max_blob: self.max_blob.or(file.max_blob),
             max_uploads: self.max_uploads.or(file.max_uploads),

@@ -45,8 +45,7 @@ Root key:
 Network secret:
   Nodes with the same GOSSIP_CDN_SECRET (secret in the --config file) and the same --peers form \
                                  one private network.
-  `gossip-cdn secret` prints one. GOSSIP_CDN_OLD_SECRET (old_secret) is for replacing it after a \
-                                 theft.
+  `gossip-cdn secret` prints one. GOSSIP_CDN_OLD_SECRET (old_secret) is for replacing it.
 
 The GOSSIP_CDN_ and MINIO_ variables above also exist with the suffix _FILE, and then name a file \
                                  that holds the value.

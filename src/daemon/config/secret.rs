@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use gossip_cdn_platform::process;
-use gossip_cdn_protocol::model::admission::NetworkSecret;
+use gossip_cdn_protocol::model::admission::{NetworkSecret, RoutineChange};
 use gossip_cdn_protocol::model::encryption::FolderKeys;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_schema::setup::Setup;
@@ -135,6 +135,14 @@ fn parse(name: &str, value: Option<Secret>) -> Result<Option<NetworkSecret>, Con
         Ok(secret) => Ok(Some(secret)),
         Err(error) => Err(ConfigError(format!("{name}: {error}"))),
     }
+}
+
+/// Parses `--keep-keys`. An empty value, as compose passes for an unset variable, counts as none.
+pub(super) fn routine_change(args: &NodeArgs) -> Result<Option<RoutineChange>, ConfigError> {
+    let text = args.keep_keys.as_deref().filter(|text| !text.is_empty());
+    text.map(str::parse::<RoutineChange>)
+        .transpose()
+        .map_err(|error| ConfigError(format!("--keep-keys (GOSSIP_CDN_KEEP_KEYS): {error}")))
 }
 
 /// Reads the file of `--apply`, and the secrets that it names.

@@ -180,11 +180,13 @@ pub(crate) async fn list_access_keys(
     _may: MayManageAccess,
     service: Data<Service>,
 ) -> Result<HttpResponse, HttpError> {
-    let issued = service.issued_keys()?;
-    let keys = issued
-        .iter()
-        .map(|(entry, validity)| describe(entry, *validity))
-        .collect();
+    let mut keys = Vec::new();
+    for (entry, validity) in service.issued_keys()? {
+        keys.push(AccessKeyResponse {
+            ends_with_old_secret: validity.is_ok() && service.ends_with_old_secret(&entry.key)?,
+            ..describe(&entry, validity)
+        });
+    }
     Ok(uncached_json(AccessKeysResponse { keys }))
 }
 
@@ -373,6 +375,7 @@ fn describe(entry: &LedgerEntry, validity: Result<(), Invalid>) -> AccessKeyResp
         bytes: key.bytes,
         used: key.bytes.is_some().then(|| entry.used_bytes()),
         issuer: key.issuer.to_string(),
+        ends_with_old_secret: false,
         state: match validity {
             Ok(()) => KeyState::Valid,
             Err(Invalid::Expired(_)) => KeyState::Expired,

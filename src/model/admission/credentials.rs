@@ -320,7 +320,7 @@ impl NodeCredentials {
     }
 
     /// Returns one fingerprint for the keys of the network and of this node's owner. Access keys
-    /// become invalid when it changes.
+    /// become invalid when it changes, unless the ledger keeps their generation.
     pub fn owner_fingerprint(&self) -> u32 {
         let of_network = self.network.key.fingerprint();
         match &self.admission.charter {
@@ -387,7 +387,8 @@ impl NodeCredentials {
     /// node is admitted again.
     ///
     /// That is assumed if the node belongs to the network's founder, and the secret or invitation
-    /// in `enrolment` shows that the founder has replaced the network's key.
+    /// in `enrolment` shows that the founder has replaced the network's key. After a
+    /// [`RoutineChange`](super::RoutineChange), use [`Self::readmitted`] instead of a new key.
     pub fn are_exposed_by(&self, enrolment: &Enrolment) -> bool {
         let network_key = match enrolment {
             Enrolment::Found(_) => return false,
@@ -406,6 +407,18 @@ impl NodeCredentials {
     /// it. An invitation also replaces the admission of the same node, because the earlier one may
     /// have expired before the node could use it.
     pub fn renewed(&self, key: &SecretKey, enrolment: Option<&Enrolment>) -> Self {
+        let is_exposed = enrolment.is_some_and(|enrolment| self.are_exposed_by(enrolment));
+        self.renew(key, enrolment, is_exposed)
+    }
+
+    /// Returns the credentials of this node after a routine change of the network's key. Unlike
+    /// [`Self::renewed`], the new admission covers all keys that the old one did.
+    pub fn readmitted(&self, key: &SecretKey, enrolment: &Enrolment) -> Self {
+        self.renew(key, Some(enrolment), false)
+    }
+
+    /// Admits this node again. `is_exposed` says whether its earlier keys may have been stolen.
+    fn renew(&self, key: &SecretKey, enrolment: Option<&Enrolment>, is_exposed: bool) -> Self {
         let mut renewed = self.clone();
         let is_other_node = self.keys().last() != Some(key.public());
         if is_other_node {
@@ -414,7 +427,6 @@ impl NodeCredentials {
         }
 
         // If the earlier keys may have been stolen, the admission must begin at the latest key.
-        let is_exposed = enrolment.is_some_and(|enrolment| self.are_exposed_by(enrolment));
         let rotations = if is_exposed {
             renewed.successors.len()
         } else {

@@ -15,8 +15,10 @@
 //!    any id. The ledger keeps a hash of it.
 //! 7. The ledger also brings the owner's current data key to the nodes that were invited.
 //! 8. A rotated key stays in the ledger, and names its successor, which inherits its links.
+//! 9. The ledger also says which keys and links have outlasted a change of the secret (`kept`).
 
 mod creators;
+mod kept;
 
 use std::collections::BTreeMap;
 
@@ -24,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::creators::{IssuedInvitation, MAX_INVITATIONS, RootAlias};
 use self::creators::{MAX_KEPT_INVITATIONS, MAX_ROOT_ALIASES};
+pub use self::kept::OutgoingSecret;
 use super::link::{CREATOR_BITS, LINK_BIT};
 use super::{Invalid, IssuedKey, KeyId, NEVER, Secret};
 use crate::encryption::{DataKey, SignedDataKey};

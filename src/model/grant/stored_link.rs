@@ -10,7 +10,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use super::{Creator, Invalid, Secret};
+use super::{Creator, Invalid, KeyGeneration, Secret};
+use crate::admission::NetworkSecret;
 use crate::encryption::Encrypted;
 use crate::grant::author::Authors;
 use crate::grant::identity::Subject;
@@ -24,6 +25,11 @@ use crate::time::WallTime;
 /// never logged.
 #[derive(Clone, Copy)]
 pub struct LinkSecret(pub [u8; 16]);
+
+/// The key from which the tokens of stored links are derived, so that their URLs can be shown
+/// again. It has no `Debug`, so that it is never logged.
+#[derive(Clone, Copy)]
+pub struct LinkKey(pub(super) ContentHash);
 
 /// The name of a stored link in lists and logs: 16 hexadecimal digits from its digest. It is not
 /// secret.
@@ -55,9 +61,8 @@ pub struct StoredLink {
     /// The creator by the name that people know.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authors: Option<Encrypted<Authors>>,
-    /// The fingerprint of the owner's key and the number of expulsions when the link was created.
-    /// If either changes, the link becomes invalid, like an access key.
-    pub generation: (u32, usize),
+    /// The generation in which the link was created. The link ends with it, like an access key.
+    pub generation: KeyGeneration,
     /// When the link was created.
     pub created: WallTime,
     /// When the link expires.
@@ -81,6 +86,26 @@ impl LinkSecret {
     /// Returns the id of this secret's link.
     pub fn id(&self) -> LinkId {
         LinkId::of(self.digest())
+    }
+}
+
+impl LinkKey {
+    /// Derives the key of the links that are created under the secret of an owner.
+    pub fn of(secret: &NetworkSecret) -> Self {
+        let text = secret.reveal();
+        let key = blake3::derive_key("gossip-cdn link secret 1", text.as_bytes());
+        Self(ContentHash(key))
+    }
+
+    /// Derives the token of the link that has this `seed`.
+    pub fn token_for(self, seed: ContentHash) -> LinkSecret {
+        let Self(ContentHash(key)) = self;
+        let mut token = [0; 16];
+        blake3::Hasher::new_keyed(&key)
+            .update(&seed.0)
+            .finalize_xof()
+            .fill(&mut token);
+        LinkSecret(token)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::model::admission::NotAdmitted;
 use crate::model::grant::ledger::{Ledger, LedgerEntry};
 use crate::model::grant::link::SignedLink;
 use crate::model::grant::stored_link::StoredLink;
-use crate::model::grant::{Invalid, IssuedKey};
+use crate::model::grant::{Invalid, IssuedKey, KeyGeneration};
 use crate::model::ids::{NodeId, PublicKey};
 use crate::model::member::Member;
 use crate::model::owner::OwnerId;
@@ -41,7 +41,7 @@ struct MemberAccess {
     is_closed: bool,
     /// An entry for each key that a member has or had. A key is named by the id made from it.
     callers: BTreeMap<NodeId, Result<Caller, NotAdmitted>>,
-    /// The result of [`AccessSnapshot::signer_keys`] for each member.
+    /// The keys with which each member may sign links under the present secret.
     signers: BTreeMap<NodeId, Result<Vec<PublicKey>, Invalid>>,
     /// The owners that have a node which is not expelled, by name.
     owners: BTreeMap<String, OwnerId>,
@@ -85,8 +85,26 @@ impl AccessSnapshot {
 
     /// The fingerprint of the owner's key, and the number of expulsions under it. A secret that the
     /// owner's nodes share is exposed when either changes.
-    pub fn key_generation(&self) -> (u32, usize) {
+    pub fn key_generation(&self) -> KeyGeneration {
         self.members.generations.current
+    }
+
+    /// Returns whether the present secret has kept the keys and links of the one before it.
+    pub fn keeps_earlier_keys(&self) -> bool {
+        self.ledger
+            .has_kept_generation_before(self.key_generation())
+    }
+
+    /// Returns whether an access key will end when the old secret leaves the configuration.
+    pub fn ends_with_old_secret(&self, key: &IssuedKey) -> bool {
+        let generations = &self.members.generations;
+        generations.needs_old_secret(&self.ledger, key.generation())
+    }
+
+    fn is_exposed(&self, generation: KeyGeneration) -> bool {
+        self.members
+            .generations
+            .is_exposed(&self.ledger, generation)
     }
 
     /// Checks that an access key from the ledger has not expired, and that no former member knows
@@ -96,11 +114,7 @@ impl AccessSnapshot {
         let until = entry.map_or(key.until, LedgerEntry::until);
         if now >= until {
             Err(Invalid::Expired(until))
-        } else if self
-            .members
-            .generations
-            .is_exposed(key.owner_key, key.expulsions)
-        {
+        } else if self.is_exposed(key.generation()) {
             Err(Invalid::Exposed)
         } else {
             Ok(())
@@ -126,13 +140,12 @@ impl AccessSnapshot {
     /// Checks that a stored link has not expired, that its creator is not revoked, and that no
     /// expelled node knows it. The caller checks the rest.
     pub fn check_stored_link(&self, link: &StoredLink, now: WallTime) -> Result<(), Invalid> {
-        let (owner_key, expulsions) = link.generation;
         let creator = self.ledger.heir(link.creator.id());
         if now >= link.until {
             Err(Invalid::Expired(link.until))
         } else if self.ledger.is_revoked(creator, link.until) {
             Err(Invalid::Revoked)
-        } else if self.members.generations.is_exposed(owner_key, expulsions) {
+        } else if self.is_exposed(link.generation) {
             Err(Invalid::Exposed)
         } else {
             Ok(())
@@ -141,12 +154,23 @@ impl AccessSnapshot {
 
     /// Returns the public keys with which `signer` may have signed shared links, or why its links
     /// are invalid on this node.
-    pub fn signer_keys(&self, signer: NodeId) -> Result<&[PublicKey], Invalid> {
-        match self.members.signers.get(&signer) {
-            Some(Ok(keys)) => Ok(keys),
-            Some(Err(why)) => Err(*why),
-            None => Err(Invalid::Foreign),
+    pub fn signer_keys(&self, signer: NodeId) -> Result<Vec<PublicKey>, Invalid> {
+        let mut keys = match self.members.signers.get(&signer) {
+            Some(Ok(keys)) => keys.clone(),
+            // The present secret has not admitted the signer, but may have kept its links.
+            Some(Err(Invalid::Foreign)) | None => Vec::new(),
+            Some(Err(why)) => return Err(*why),
+        };
+        let (fingerprint, _) = self.key_generation();
+        for key in self.ledger.kept_keys_of(signer, fingerprint) {
+            if !keys.contains(&key) {
+                keys.push(key);
+            }
         }
+        if keys.is_empty() {
+            return Err(Invalid::Foreign);
+        }
+        Ok(keys)
     }
 
     /// The owner of that name, if it has a node that is not expelled.

@@ -1,4 +1,4 @@
-//! Verifies claims while the network secret is replaced after a theft, and afterwards.
+//! Verifies claims while the network secret is replaced, and afterwards.
 //!
 //! The configuration has the new secret, and for a while the old one too. A member that only the
 //! old key has admitted is **outdated**.
@@ -8,41 +8,96 @@
 //! 2. An admission by the new key replaces whatever was said of that member under the old one.
 //! 3. An outdated member gets no access key and no key of a certificate.
 //! 4. Without the old secret, outdated members are strangers: they lose their votes, and the access
-//!    keys that they knew are invalid.
+//!    keys that they knew are invalid, unless the change was routine and the ledger keeps them.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::model::admission::NodeCredentials;
+use crate::model::grant::KeyGeneration;
+use crate::model::grant::ledger::{Ledger, MAX_KEPT, OutgoingSecret};
+use crate::model::grant::stored_link::LinkKey;
+use crate::model::ids::NodeId;
 use crate::model::member::Member;
 use crate::node::Node;
 use crate::store::Store;
 
-/// The latest generations of access keys and links. A generation is the fingerprint of the owner's
-/// key, and the number of expulsions under that key.
+/// The latest generations of access keys and links.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct KeyGenerations {
-    pub(super) current: (u32, usize),
+    pub(super) current: KeyGeneration,
     /// The latest generation under the old secret, while the configuration still has that secret.
-    former: Option<(u32, usize)>,
+    former: Option<KeyGeneration>,
 }
 
 impl KeyGenerations {
-    /// Returns whether a former member may know a secret, such as an access key. The secret was
-    /// issued under the owner's key with the fingerprint `owner_key`, when `expulsions` nodes had
-    /// been expelled.
+    /// Returns whether a former member may know a secret, such as an access key, that was issued in
+    /// `generation`.
     ///
-    /// It is exposed if a further node has been expelled since, or if that owner's key is no longer
-    /// configured.
-    pub(super) fn is_exposed(&self, owner_key: u32, expulsions: usize) -> bool {
+    /// It is exposed if a further node has been expelled since, or if its owner's key is no longer
+    /// configured. But a generation that the `ledger` keeps shares the fate of its successor.
+    pub(super) fn is_exposed(&self, ledger: &Ledger, mut generation: KeyGeneration) -> bool {
         let (current_key, current_expulsions) = self.current;
-        if owner_key == current_key {
-            return expulsions < current_expulsions;
-        }
-        match self.former {
-            Some((former_key, former_expulsions)) if owner_key == former_key => {
-                expulsions < former_expulsions
+        // Only a node that misbehaves can make the successors form a circle.
+        for _ in 0..MAX_KEPT {
+            let (owner_key, expulsions) = generation;
+            if owner_key == current_key {
+                return expulsions < current_expulsions;
             }
-            // The key has been replaced, and is no longer in the configuration.
-            Some(_) | None => true,
+            if ledger.has_ended(generation) {
+                return true;
+            }
+            if let Some((former_key, former_expulsions)) = self.former
+                && owner_key == former_key
+            {
+                return expulsions < former_expulsions;
+            }
+            match ledger.generation_after(generation) {
+                Some(successor) => generation = successor,
+                None => return true,
+            }
         }
+        true
+    }
+
+    /// Returns whether `generation` is valid now, and only because the configuration still has the
+    /// old secret.
+    pub(super) fn needs_old_secret(&self, ledger: &Ledger, generation: KeyGeneration) -> bool {
+        let afterwards = Self {
+            current: self.current,
+            former: None,
+        };
+        !self.is_exposed(ledger, generation) && afterwards.is_exposed(ledger, generation)
+    }
+}
+
+/// Describes the secret that has admitted a node with these `credentials`, for the start at which
+/// the node gets a new one. `claims` are those on its disk.
+pub fn outgoing_secret(credentials: &NodeCredentials, claims: Vec<Member>) -> OutgoingSecret {
+    let admission = &credentials.admission;
+    let me = NodeId::from_public_key(&credentials.first.0);
+    let own_keys = credentials.keys().skip(admission.rotations);
+    let mut signers: BTreeSet<_> = own_keys.map(|key| (me, key)).collect();
+    let mut expelled = Vec::new();
+    for claim in claims {
+        let Some(member) = still_admitted(credentials, claim) else {
+            continue;
+        };
+        if member.owner() != admission.owner() || member.authority() != Some(admission.authority) {
+            continue;
+        }
+        if member.is_expelled() {
+            expelled.push(member.id);
+        } else {
+            signers.extend(member.admitted_keys().map(|key| (member.id, key)));
+        }
+    }
+    let owner_key = credentials.owner_key();
+    OutgoingSecret {
+        fingerprint: credentials.owner_fingerprint(),
+        expelled,
+        signers,
+        link_key: owner_key.map(|key| LinkKey::of(&key.secret())),
     }
 }
 
@@ -120,6 +175,20 @@ impl<S: Store> Node<S> {
             .count()
     }
 
+    /// Notes in the ledger what the expulsion of `member` has ended, if only the old secret has
+    /// admitted that member. The member list forgets such an expulsion with the old secret, and a
+    /// routine change would then keep the keys that the member knows. Returns the changed ledger.
+    pub(super) fn note_outdated_expulsion(&mut self, member: &Member) -> Option<Arc<Ledger>> {
+        let (former_key, _) = self.key_generations().former?;
+        let is_own = member.owner() == self.membership.me().owner();
+        if !is_own || !self.membership.is_outdated(member.id) {
+            return None;
+        }
+        let expelled: Vec<NodeId> = self.expelled_nodes().map(|node| node.id).collect();
+        Arc::make_mut(&mut self.ledger).note_expulsions(former_key, &expelled);
+        Some(Arc::clone(&self.ledger))
+    }
+
     fn expelled_nodes(&self) -> impl Iterator<Item = &Member> {
         self.membership
             .nodes_of(self.membership.me().owner())
@@ -127,8 +196,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Returns the generation that an access key must have to be valid, under the network's present
-    /// secret and under the old one if that is still configured. A generation is the fingerprint of
-    /// the owner's key together with the number of expelled nodes.
+    /// secret and under the old one if that is still configured.
     pub(super) fn key_generations(&self) -> KeyGenerations {
         let mut generations = KeyGenerations {
             current: (self.owner_fingerprint(), self.expulsions()),

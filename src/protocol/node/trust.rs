@@ -537,6 +537,7 @@ impl<S: Store> Node<S> {
 
         let persist = Persist {
             members,
+            ledger: self.note_outdated_expulsion(&expelled),
             ..Persist::default()
         };
         let after = AfterPersist {

@@ -318,6 +318,10 @@ fn describe_standing(service: &Service, status: &Status) -> Standing {
         has_old_secret: credentials
             .as_ref()
             .is_some_and(|credentials| credentials.former.is_some()),
+        keeps_earlier_keys: service
+            .driver
+            .access()
+            .is_ok_and(|access| access.keeps_earlier_keys()),
         // The status must also be available while the store cannot be read.
         keys: service.key_standing().unwrap_or_default(),
         founds_if_empty: service.settings.founds_if_empty,

@@ -238,6 +238,11 @@ impl Service {
         Ok(keys)
     }
 
+    /// Returns whether a key will end when the old network secret leaves the settings.
+    pub fn ends_with_old_secret(&self, key: &IssuedKey) -> Result<bool, Error> {
+        Ok(self.driver.access()?.ends_with_old_secret(key))
+    }
+
     /// Revokes a key permanently, and with it all links that it has created.
     pub async fn revoke_key(&self, consent: &Consent, public_id: String) -> Result<(), Error> {
         self.require_locked()?;

@@ -247,15 +247,17 @@ impl Service {
     async fn check_token(&self, token: SignedLink) -> Result<Result<Identity, Invalid>, Error> {
         let contents = token.contents;
         let mut access = self.driver.access()?;
-        if access.signer_keys(contents.signer).is_err() {
+        let mut keys = access.signer_keys(contents.signer);
+        if keys.is_err() {
             // A node that has just started may not have heard of the signer yet.
             self.await_ledger().await?;
             access = self.driver.access()?;
+            keys = access.signer_keys(contents.signer);
         }
 
-        let verdict = access.signer_keys(contents.signer).and_then(|keys| {
+        let verdict = keys.and_then(|keys| {
             self.auth
-                .verify_signature(keys, &contents.signed_bytes(), token.signature)?;
+                .verify_signature(&keys, &contents.signed_bytes(), token.signature)?;
             access.check_link(&token, self.now())
         });
         match verdict {

@@ -68,7 +68,11 @@ impl Service {
             0 => self.now(),
             seconds => self.expiry(seconds)?,
         };
+        // The successor has a new secret, so it outlasts a network secret that is being replaced.
+        let (owner_key, expulsions) = access.key_generation();
         let successor = IssuedKey {
+            owner_key,
+            expulsions,
             id: random_key_id()?,
             chosen_id: None,
             secret: random_secret()?,

@@ -1,5 +1,7 @@
 //! Tests issued access keys: how they spread, what limits them, and what ends them.
 
+mod new_secret;
+
 use std::process::Command;
 
 use gossip_cdn_cluster::voice::Voice;

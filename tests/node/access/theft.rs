@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use gossip_cdn_cluster::peers::{Peers, await_whole, new_secret};
-use gossip_cdn_cluster::{Node, ROOT, Start, eventually};
+use gossip_cdn_cluster::{Node, ROOT, Start, eventually, root_key_variables};
 use gossip_cdn_schema::secrets::SECRETS;
 
 use super::closed;
@@ -150,10 +150,9 @@ fn a_new_secret_does_not_revive_a_key_that_a_guest_has_lost_by_an_expulsion() {
         ("GOSSIP_CDN_SECRET", new_secret()),
         ("GOSSIP_CDN_OLD_SECRET", founder.secret()),
     ];
-    roll(
-        std::slice::from_mut(&mut founder),
-        &secrets.map(|(name, value)| (name.to_owned(), value)),
-    );
+    let mut variables = root_key_variables(ROOT);
+    variables.extend(secrets.map(|(name, value)| (name.to_owned(), value)));
+    roll(std::slice::from_mut(&mut founder), &variables);
     ada.server.terminate();
     ada.restart_with(&["--join", &invite(&founder)]);
     eventually("the guest is in again", || ada.get("/readyz").status == 200);
@@ -188,6 +187,7 @@ fn every_file_of_a_node_is_known_to_hold_a_listed_secret_or_none_and_an_expulsio
         "blocks",
         "uploads",
         "lock",
+        "openness",
         "reserve",
         "traffic.redb",
     ];

@@ -43,7 +43,7 @@ pub(crate) struct Swarm {
     pub(crate) encrypted_later: Exclusive<BTreeSet<&'static str>>,
     /// Whether the network secret is being replaced now. Nobody changes access keys meanwhile.
     pub(crate) is_replacing_secret: Exclusive<bool>,
-    /// Whether it was ever replaced, which ends all access keys and shared links.
+    /// Whether it was ever replaced as after a theft, which ends all access keys and shared links.
     pub(crate) has_new_secret: Exclusive<bool>,
     /// It outlasts the world, which a panic in a node ends.
     pub(crate) history: Arc<Exclusive<History>>,

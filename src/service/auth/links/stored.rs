@@ -16,7 +16,7 @@ use gossip_cdn_protocol::ContentHash;
 use gossip_cdn_protocol::model::condition::{Change, Condition, Precondition};
 use gossip_cdn_protocol::model::grant::identity::Subject;
 use gossip_cdn_protocol::model::grant::policy::Action;
-use gossip_cdn_protocol::model::grant::stored_link::{LinkId, LinkSecret, StoredLink};
+use gossip_cdn_protocol::model::grant::stored_link::{LinkId, LinkKey, LinkSecret, StoredLink};
 use gossip_cdn_protocol::model::grant::{
     Creator, Invalid, MAX_NAME, MAX_SECRET, Secret, is_key_name,
 };
@@ -116,8 +116,8 @@ impl Service {
         let seed = ContentHash(clock::entropy().map_err(Error::internal)?);
         // A node without the network secret draws a random secret. The URL of such a link cannot be
         // shown again later.
-        let secret = match self.derive_secret(seed) {
-            Some(secret) => secret,
+        let secret = match self.link_key() {
+            Some(key) => key.token_for(seed),
             None => LinkSecret(clock::random_bytes().map_err(Error::internal)?),
         };
         let mut subject = None;
@@ -166,13 +166,16 @@ impl Service {
         // This only passes the barrier. The links are read afterwards, on a blocking thread.
         self.barriers.list(freshness, None, || Ok(())).await?;
 
+        let access = self.driver.access()?;
         let mut links = Vec::new();
         for (link, validity) in self.checked_links().await? {
             if validity.is_ok() && self.may_manage(&rights, &link)? {
-                // The derived secret is wrong if the link got a random one, or was made under
-                // another network secret.
-                let secret = self
-                    .derive_secret(link.seed)
+                let kept_key = access.ledger().kept_link_key(link.generation);
+                // The derived secret is wrong if the link got a random one, or was made under a
+                // network secret that was not kept.
+                let secret = kept_key
+                    .or_else(|| self.link_key())
+                    .map(|key| key.token_for(link.seed))
                     .filter(|secret| secret.digest() == link.digest);
                 links.push((link, secret));
             }
@@ -435,13 +438,10 @@ impl Service {
             || self.reached_time().is_some_and(|now| link.until <= now)
     }
 
-    /// Derives a link's secret from its seed and the network secret, so that the link's URL can be
-    /// shown again later. Returns `None` at a node without the network secret.
-    fn derive_secret(&self, seed: ContentHash) -> Option<LinkSecret> {
-        let network_secret = self.owner_key().ok()?.secret().reveal();
-        let key = blake3::derive_key("gossip-cdn link secret 1", network_secret.as_bytes());
-        let hash = blake3::keyed_hash(&key, &seed.0);
-        hash.as_bytes().first_chunk().copied().map(LinkSecret)
+    /// Returns the key from which the secrets of new links are derived, or `None` at a node without
+    /// the network secret.
+    fn link_key(&self) -> Option<LinkKey> {
+        Some(LinkKey::of(&self.owner_key().ok()?.secret()))
     }
 
     /// Hashes a link's password for its record.

@@ -1,7 +1,8 @@
 //! Replaces the network secret as the manual says, while clients write.
 //!
 //! Every file must stay readable, and every site and webhook must keep working, although their keys
-//! come from the secret. Only access keys and shared links end.
+//! come from the secret. After a theft, access keys and shared links end. After a routine change,
+//! their clients go on checking that the valid ones work, and that the revoked ones do not.
 
 use gossip_cdn_cluster::peers::new_secret;
 
@@ -15,11 +16,13 @@ use crate::request::Request;
 
 const SECRET: &str = "GOSSIP_CDN_SECRET";
 const OLD_SECRET: &str = "GOSSIP_CDN_OLD_SECRET";
+const KEEP_KEYS: &str = "GOSSIP_CDN_KEEP_KEYS";
 
+/// Makes routine changes, or those after a theft.
 #[derive(Default)]
-pub(crate) struct NewSecret;
+pub(crate) struct NewSecret<const IS_ROUTINE: bool>;
 
-impl Feature for NewSecret {
+impl<const IS_ROUTINE: bool> Feature for NewSecret<IS_ROUTINE> {
     fn fits(&self, shape: &Shape) -> bool {
         shape.is_closed
     }
@@ -30,23 +33,28 @@ impl Feature for NewSecret {
         };
         // The manual forbids changes of keys while the nodes have different secrets.
         actor.await_gossip();
-        actor.swarm.has_new_secret.set(true);
+        let changes = if IS_ROUTINE {
+            routine_settings(actor)
+        } else {
+            actor.swarm.has_new_secret.set(true);
+            Some(settings_after_theft(actor))
+        };
+        let Some(changes) = changes else {
+            return;
+        };
         actor.swarm.is_replacing_secret.set(true);
         window.resume_clients();
 
         let mut settings = actor.swarm.settings.get();
-        let (name, _) = settings
-            .iter_mut()
-            .find(|(name, _)| name == SECRET)
-            .unwrap();
-        OLD_SECRET.clone_into(name);
-        settings.push((SECRET.to_owned(), new_secret()));
+        settings.retain(|(name, _)| name != SECRET);
+        settings.extend(changes.clone());
         actor.note("the secret is replaced");
         restart_own_nodes(actor, &settings);
 
+        let keep_keys = changes.iter().find(|(name, _)| name == KEEP_KEYS);
         for guest in actor.swarm.nodes.get() {
             if guest.is_guest {
-                invite_again(actor, &guest);
+                invite_again(actor, &guest, keep_keys.map_or("", |(_, value)| value));
             }
         }
         actor.insist("the old secret", |actor| {
@@ -55,10 +63,30 @@ impl Feature for NewSecret {
             let may_go = output.contains("all members have the new one");
             may_go.then_some(()).ok_or(output)
         });
-        settings.retain(|(name, _)| name != OLD_SECRET);
+        settings.retain(|(name, _)| name != OLD_SECRET && name != KEEP_KEYS);
         restart_own_nodes(actor, &settings);
         actor.swarm.is_replacing_secret.set(false);
     }
+}
+
+/// Returns the settings that `secret --rotate` prints.
+fn routine_settings(actor: &mut Actor) -> Option<Vec<(String, String)>> {
+    let node = actor.node();
+    let printed = actor.demand_command(&node, "secret --rotate")?;
+    let pairs = printed.lines().filter_map(|line| line.split_once('='));
+    Some(Vec::from_iter(
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())),
+    ))
+}
+
+/// Returns a new secret, and the present one as the old.
+fn settings_after_theft(actor: &Actor) -> Vec<(String, String)> {
+    let mut settings = actor.swarm.settings.get().into_iter();
+    let (_, old) = settings.find(|(name, _)| name == SECRET).unwrap();
+    vec![
+        (SECRET.to_owned(), new_secret()),
+        (OLD_SECRET.to_owned(), old),
+    ]
 }
 
 /// Restarts the founder's nodes one at a time with these `settings`.
@@ -76,7 +104,7 @@ fn restart_own_nodes(actor: &mut Actor, settings: &[(String, String)]) {
     }
 }
 
-fn invite_again(actor: &mut Actor, guest: &Node) {
+fn invite_again(actor: &mut Actor, guest: &Node, keep_keys: &str) {
     let host = actor.node();
     let request = Request::post("/-/invitations?owner=ada&seconds=100000000").by(host.admin());
     let Some(reply) = actor.insist("the invitation", |actor| actor.demand_at(&host, &request))
@@ -89,6 +117,9 @@ fn invite_again(actor: &mut Actor, guest: &Node) {
     actor.launch(
         guest,
         "",
-        &[("GOSSIP_CDN_JOIN", invitation.as_str().unwrap())],
+        &[
+            ("GOSSIP_CDN_JOIN", invitation.as_str().unwrap()),
+            (KEEP_KEYS, keep_keys),
+        ],
     );
 }
