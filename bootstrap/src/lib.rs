@@ -79,6 +79,9 @@ pub struct Config {
     /// private addresses and this machine's subnets]
     #[arg(long)]
     pub open: bool,
+    /// Whether this is the bootstrap node of a demo, whose nodes will soon be gone.
+    #[arg(skip)]
+    pub is_demo: bool,
 }
 
 impl Config {
@@ -90,6 +93,7 @@ impl Config {
             cluster: "gossip-cdn".to_owned(),
             hosts: Vec::new(),
             open: false,
+            is_demo: false,
         }
     }
 }
@@ -175,6 +179,7 @@ pub async fn start(config: Config) -> Result<Running, StartError> {
         network: Arc::clone(&network),
         metrics: Metrics::default(),
         streams: streams.clone(),
+        is_demo: config.is_demo,
     };
     let guards = Data::new(Guards {
         hosts: Hosts::new(config.hosts),

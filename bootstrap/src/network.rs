@@ -75,6 +75,7 @@ impl Network {
         let response = Envelope {
             version: VERSION,
             cluster: self.cluster.clone(),
+            network: None,
             sender: self.id,
             // The bootstrap node is not a member, so its incarnation stays 1.
             incarnation: 1,

@@ -26,11 +26,13 @@
 //!    them. After a restart, every member's timeout starts again.
 //! 7. A member is not introduced after another has registered with its address, unless it renews.
 //!    Otherwise the registry would bring replaced members back to nodes that have forgotten them.
+//! 8. If members belong to several open networks, a newcomer meets only the largest. The others are
+//!    told of each other's live members, so that they can report them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use gossip_cdn_protocol::wire::{JOIN_PERIOD, Join};
+use gossip_cdn_protocol::wire::{JOIN_PERIOD, Join, NetworkTag};
 use gossip_cdn_protocol::{Instant, Member, MemberState, NodeId, Now, WallTime};
 use gossip_cdn_schema::map::Report;
 use gossip_cdn_schema::time::rfc3339;
@@ -65,6 +67,9 @@ pub struct SavedMember {
     pub dead: bool,
     /// When it was last heard, in milliseconds since 1970. A renewal does not update it on disk.
     pub last_seen: u64,
+    /// See [`Join::network`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<NetworkTag>,
 }
 
 /// The changes that must go to disk.
@@ -108,6 +113,8 @@ pub struct Listing {
 #[derive(Debug)]
 struct Entry {
     claim: Member,
+    /// See [`Join::network`].
+    network: Option<NetworkTag>,
     /// Whether [`Registry::expire`] has marked the member as dead.
     dead: bool,
     /// Whether another member has registered with its address since it was last heard.
@@ -126,6 +133,7 @@ impl Entry {
     fn from_row(row: SavedMember, now: Instant) -> Self {
         Self {
             claim: row.claim,
+            network: row.network,
             dead: row.dead,
             is_displaced: false,
             heard: now,
@@ -141,6 +149,7 @@ impl Entry {
             claim: self.claim.clone(),
             dead: self.dead,
             last_seen: self.last_seen.0,
+            network: self.network,
         }
     }
 
@@ -227,12 +236,18 @@ impl Registry {
 
         let report = report_of(&join, now.wall);
         let mut exchanges = match self.members.remove(&id) {
-            Some(old_entry) => old_entry.exchanges,
+            Some(old_entry) => {
+                if old_entry.network != join.network {
+                    self.unsaved.insert(id);
+                }
+                old_entry.exchanges
+            }
             None => BTreeMap::new(),
         };
         remember_exchanges(&mut exchanges, now, join.exchanged);
         let entry = Entry {
             claim: join.member,
+            network: join.network,
             dead: false,
             is_displaced: false,
             heard: now.instant,
@@ -307,18 +322,35 @@ impl Registry {
         {
             introduced.push(entry.claim.clone());
         }
+        let largest = self.largest_network(now);
+        let senders_network = self.members.get(&sender.id).and_then(|entry| entry.network);
         for is_live in [true, false] {
             let candidates = self
                 .members
                 .values()
                 .filter(|entry| entry.claim.id != sender.id && !entry.is_displaced)
-                .filter(|entry| entry.state(now).is_live() == is_live);
+                .filter(|entry| entry.state(now).is_live() == is_live)
+                .filter(|entry| should_meet(senders_network, entry.network, is_live, largest));
             let room = limit.saturating_sub(introduced.len());
             for entry in candidates.sample(&mut self.random, room) {
                 introduced.push(entry.claim.clone());
             }
         }
         introduced
+    }
+
+    /// Returns the open network with the most live members, and of those with the most members.
+    fn largest_network(&self, now: Instant) -> Option<NetworkTag> {
+        let mut sizes: BTreeMap<NetworkTag, (usize, usize)> = BTreeMap::new();
+        for entry in self.members.values() {
+            if let Some(network) = entry.network.filter(|tag| *tag != NetworkTag::NONE) {
+                let (live, all) = sizes.entry(network).or_default();
+                *live += usize::from(entry.state(now).is_live());
+                *all += 1;
+            }
+        }
+        let (network, _) = sizes.into_iter().max_by_key(|(_, size)| *size)?;
+        Some(network)
     }
 
     /// Marks silent members as dead, forgets those that were silent for [`FORGET_AFTER`], and drops
@@ -405,6 +437,28 @@ impl Registry {
         self.members.remove(&id);
         self.unsaved.insert(id);
         true
+    }
+}
+
+/// Returns whether a node of the network `ours` is told of a member of `theirs`, which `is_live` or
+/// not. `None` stands for a closed network, or for a release that does not tell.
+fn should_meet(
+    ours: Option<NetworkTag>,
+    theirs: Option<NetworkTag>,
+    is_live: bool,
+    largest: Option<NetworkTag>,
+) -> bool {
+    let (Some(ours), Some(theirs)) = (ours, theirs) else {
+        return true;
+    };
+    if ours == theirs {
+        true
+    } else if ours == NetworkTag::NONE {
+        Some(theirs) == largest
+    } else if theirs == NetworkTag::NONE {
+        Some(ours) == largest
+    } else {
+        is_live
     }
 }
 
@@ -497,6 +551,8 @@ mod tests {
             exchanged,
             log: None,
             may_found: false,
+            network: None,
+            is_unasked: false,
         }
     }
 
@@ -639,6 +695,7 @@ mod tests {
             claim: member(1),
             dead: true,
             last_seen: 0,
+            network: None,
         };
         for mut registry in [
             registry(),
@@ -839,6 +896,40 @@ mod tests {
             (0..1000).any(|number| state(&registry, member(number).id, 20).is_none()),
             "one of the longest silent is gone"
         );
+    }
+
+    #[test]
+    fn a_newcomer_meets_only_the_largest_network_also_after_a_restart() {
+        let [large, small] = [1, 2].map(|id| NetworkTag::of(Uuid::from_u128(id << 96)));
+        let mut registry = registry();
+        for (number, network) in [(1, large), (2, large), (3, small), (4, NetworkTag::NONE)] {
+            for network in [NetworkTag::NONE, network] {
+                saved(&mut registry);
+                let join = Join {
+                    network: Some(network),
+                    ..claim(&member(number))
+                };
+                registry.join(at(0), join);
+            }
+            assert_eq!(registry.is_saved(), number == 4, "a new network is written");
+        }
+        let rows = registry.members.values().map(Entry::to_row).collect();
+        for mut registry in [Registry::new(at(0), rows, None, [8; 32]), registry] {
+            let mut told = |number, second| {
+                let members =
+                    registry.introduce(at(second).instant, &member(number), JoinOutcome::New);
+                Vec::from_iter((1..=4).filter(|other| members.contains(&member(*other))))
+            };
+            assert_eq!(
+                [told(4, 1), told(3, 1), told(1, 1)],
+                [vec![1, 2], vec![1, 2], vec![2, 3, 4]]
+            );
+            assert_eq!(
+                told(1, 20),
+                [2, 4],
+                "a dead node of another network is left out"
+            );
+        }
     }
 
     #[test]

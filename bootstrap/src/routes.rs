@@ -48,6 +48,8 @@ pub struct Context {
     pub metrics: Metrics,
     /// The open streams of events.
     pub streams: Streams,
+    /// See [`crate::Config::is_demo`].
+    pub is_demo: bool,
 }
 
 /// Returns a function that mounts all routes.
@@ -139,7 +141,9 @@ pub async fn join(
     };
 
     let id = join.member.id;
-    if let Err(problem) = strangers::check_claim(&request, &context.network, id) {
+    if let Err(problem) = strangers::check_claim(&request, &context.network, id)
+        .and_then(|()| check_for_demo(&context, &join))
+    {
         context.metrics.refused(problem.kind());
         return Err(problem);
     }
@@ -174,6 +178,18 @@ pub async fn join(
         tracing::info!(%id, "chose a member to create the message history");
     }
     Ok(HttpResponse::Ok().json(response))
+}
+
+/// Keeps a node with data of its own out of a demo, whose bootstrap node has the default address.
+/// The node would otherwise depend on the demo's nodes, and stop working when the demo ends.
+fn check_for_demo(context: &Context, claim: &Join) -> Result<(), Problem> {
+    let has_past = claim.records > 0 || claim.log.is_some();
+    if context.is_demo && claim.is_unasked && has_past && !context.network.knows(claim.member.id) {
+        let detail = "This is the bootstrap node of a demo. A node that has files or a history \
+                      joins it only if --bootstrap names it.";
+        return Err(Problem::new(StatusCode::FORBIDDEN, "not-admitted", detail));
+    }
+    Ok(())
 }
 
 /// Reads, parses and validates a join request.

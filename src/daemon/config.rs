@@ -36,6 +36,7 @@ use std::time::Duration;
 use clap::Args;
 use gossip_cdn_dns::DnsConfig;
 use gossip_cdn_platform::host;
+use gossip_cdn_protocol::NetworkId;
 use gossip_cdn_protocol::log::tail::Retention;
 use gossip_cdn_protocol::model::admission::{Invitation, RoutineChange};
 use gossip_cdn_protocol::model::layout::{CopyCount, PlacementConfig};
@@ -125,6 +126,8 @@ pub struct NodeConfig {
     pub lan: Option<SocketAddrV4>,
     /// Whether to found a message history, if the node belongs to none.
     pub found: bool,
+    /// The id of the open network that the node joins when it meets it.
+    pub merge_into: Option<NetworkId>,
     /// Most nodes that vote on the order of writes and messages.
     pub voters: usize,
     /// Whether this node may become a voter.
@@ -269,6 +272,7 @@ impl NodeConfig {
             dns,
             lan,
             found: args.found || args.closed,
+            merge_into: args.merge_into,
             relay_rate: rates.relay,
             voters: limits::voters(&args)?,
             votes: !args.no_vote,

@@ -337,8 +337,8 @@ fn entry_without_secret(
 /// Checks the configuration against the node's stored membership.
 ///
 /// A node of an open network fails if it has `--peers` or an unusable `--join`. A member of a
-/// closed network only gets warnings: if it must be admitted again, or still accepts the old
-/// network secret.
+/// closed network fails if it has `--merge-into`. It gets a warning if it must be admitted again,
+/// or still accepts the old network secret.
 fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), StartError> {
     let Some(credentials) = &identity.node_credentials else {
         if !config.peers.is_empty() {
@@ -352,6 +352,11 @@ fn check_credentials(config: &NodeConfig, identity: &Identity) -> Result<(), Sta
         }
         return Ok(());
     };
+    if config.merge_into.is_some() {
+        return Err(StartError::Config(
+            "--merge-into is for open networks, and this node is locked: remove it".into(),
+        ));
+    }
 
     if !identity.is_admitted() {
         tracing::warn!(

@@ -101,6 +101,7 @@ fn why_missing(errors: &[CallError]) -> String {
         Some(CallError::Unreachable | CallError::AnotherNode(_)) => "no answer".to_owned(),
         Some(CallError::Busy) => "not ready to answer".to_owned(),
         Some(CallError::Refused(why) | CallError::Malformed(why)) => why.clone(),
+        Some(CallError::OtherNetwork) => "it belongs to an open network".to_owned(),
         Some(CallError::Incompatible(error)) => error.to_string(),
     }
 }

@@ -445,7 +445,7 @@ fn give_new_identity(
         archive::save(store, data, founding)?;
     }
     let keeps_history = history_to_leave.is_none();
-    let store = restoration.finish(keeps_history)?;
+    let store = restoration.finish(old_id, keeps_history)?;
 
     // In a closed network, the new id needs a new admin key. The shared links that the old admin
     // key has signed keep working under it.

@@ -149,7 +149,10 @@ fn check_voters(
         let remedy = "wait; if this does not end, check that the node can reach the other voters";
         return Finding::warning(CHECK, detail, remedy);
     }
-    if let Some(other) = history.apart.first() {
+    // The history of another network has a check of its own.
+    if let Some(other) = history.apart.first()
+        && history.other_networks.is_empty()
+    {
         let detail =
             format!("{detail}; the node recently discovered nodes with another history, {other}");
         let remedy = "messages are not delivered between the two histories: run `gossip-cdn \

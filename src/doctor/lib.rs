@@ -16,6 +16,7 @@ mod dns;
 mod encryption;
 mod members;
 pub mod names;
+mod networks;
 mod origins;
 mod reachability;
 mod readiness;
@@ -295,6 +296,7 @@ async fn inspect_network(
     let mut findings = Vec::new();
     findings.extend(versions::check(status, &map));
     findings.extend(members::check_copied_folder(status));
+    findings.extend(networks::check(&status.history));
 
     // A node that is excluded or cut off sees the voters as lost. Skip the remaining checks,
     // because their advice to recover or to create a history would do harm.

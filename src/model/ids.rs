@@ -101,8 +101,8 @@ macro_rules! text_serde {
     };
 }
 
-/// The id of a closed network: a UUID of version 7 with the date of its founding. So the id of an
-/// older network is smaller.
+/// The id of a network. That of a closed one is a UUID of version 7 with the date of its founding,
+/// so the id of an older network is smaller. An open network has the id of its first log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NetworkId(pub Uuid);
 

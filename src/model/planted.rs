@@ -73,6 +73,8 @@ bugs! {
     LearnerCounted = "learner-counted",
     /// A node treats a call of another log as one of its own.
     LogsMerged = "logs-merged",
+    /// A node treats the nodes of another open network as those of its own.
+    NetworksMerged = "networks-merged",
     /// An epoch is changed before it is sealed.
     UnsealedEpoch = "unsealed-epoch",
     /// Acknowledgements of one epoch count for a majority of another.

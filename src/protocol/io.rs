@@ -124,6 +124,8 @@ pub enum CallError {
     Busy,
     /// The node refused, for example because it belongs to another cluster.
     Refused(String),
+    /// The node belongs to another open network, or only one of the two belongs to any.
+    OtherNetwork,
     /// The node's protocol version does not work with this node's.
     Incompatible(Incompatible),
     /// The node sent something that is not an answer.
@@ -141,6 +143,9 @@ pub enum Refusal {
         /// The sender's cluster.
         theirs: String,
     },
+    /// The sender belongs to another open network, or only one of the two belongs to any.
+    #[error("the sender and this node do not belong to the same network")]
+    OtherNetwork,
     /// The sender's protocol version does not work with this node's.
     #[error(transparent)]
     Incompatible(Incompatible),
@@ -587,6 +592,20 @@ pub struct Status {
     pub misbehaviour: BTreeMap<(NodeId, Misbehaviour), u64>,
 }
 
+/// Another open network, with which a node exchanges nothing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OtherNetwork {
+    /// Its log, whose ancestor is the id of the network.
+    pub founding: Founding,
+    /// The address of one of its nodes.
+    pub address: String,
+    /// How many nodes it has.
+    pub nodes: usize,
+    /// Whether it is the larger of the two. Of two with the same number of nodes, that is the one
+    /// with the smaller id, so both sides agree.
+    pub is_larger: bool,
+}
+
 /// The status of a node's log.
 #[derive(Debug, Clone, PartialEq)]
 pub struct LogStatus {
@@ -594,6 +613,8 @@ pub struct LogStatus {
     pub founding: Option<Founding>,
     /// Other logs that this node met. Neither they nor this node's log yields.
     pub apart: Vec<Founding>,
+    /// The other open networks that this node has met lately, each once.
+    pub other_networks: Vec<OtherNetwork>,
     /// Live nodes of this log that have another batch in a slot.
     pub forks: Vec<Fork>,
     /// The voters.
@@ -711,6 +732,8 @@ pub enum Event {
     LogJoined(Founding),
     /// That node belongs to another log, and the two have not become one by themselves.
     LogsApart(NodeId, Founding),
+    /// This node has met another open network, and stays in its own.
+    OtherNetwork(OtherNetwork),
     /// This node has found a peer with a different batch in some slot, or has learned more about
     /// that fork.
     LogForked(Fork),

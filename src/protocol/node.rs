@@ -17,7 +17,6 @@
 //!    these messages, their ids are not reused.
 
 mod access;
-mod apart;
 mod catch_up;
 mod commands;
 mod compatibility;
@@ -25,6 +24,7 @@ mod guests;
 mod log;
 mod membership;
 mod missed;
+mod networks;
 mod peers;
 mod persists;
 mod placement;
@@ -75,7 +75,7 @@ use crate::membership::reachability::Callbacks;
 use crate::model::admission::{Credentials, Expulsion};
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::Ledger;
-use crate::model::ids::{NodeId, PublicKey};
+use crate::model::ids::{NetworkId, NodeId, PublicKey};
 use crate::model::item::ItemHasher;
 use crate::model::layout::PlacementConfig;
 use crate::model::member::{Member, MemberState, Reachability};
@@ -119,6 +119,8 @@ pub struct Config {
     /// Whether the operator has named no bootstrap node. This node may then found a log when a
     /// request needs one.
     pub standalone: bool,
+    /// The id of an open network that this node joins when it meets it, with all its data.
+    pub merge_into: Option<NetworkId>,
     /// Most nodes that vote on messages; up to [`crate::log::epoch::MAX_VOTERS`].
     pub voters: usize,
     /// Whether this node seeks a vote. A machine that is often asleep should not.
@@ -146,6 +148,7 @@ impl Config {
             placement: PlacementConfig::default(),
             found: false,
             standalone: false,
+            merge_into: None,
             voters: crate::log::epoch::MAX_VOTERS,
             votes: true,
             retention: Retention::default(),
@@ -195,6 +198,9 @@ enum Purpose {
     Time(NodeId),
     /// Exchanges members with the node at an address. An operator may wait for the result.
     Introduction(String, Option<ClientCall>),
+    /// Asks the node at an address which network it belongs to. An operator may wait for an
+    /// introduction there.
+    Visit(String, Option<ClientCall>),
     /// The second direct call of a probe.
     Probe(NodeId),
     /// Asks a member for which a client waits whether it still answers.
@@ -270,6 +276,7 @@ pub struct Node<S> {
     timed_epoch: Option<(uuid::Uuid, u64)>,
     membership: Membership,
     contacts: Contacts,
+    networks: networks::Networks,
     /// Shared with snapshots and persists, and copied on write.
     ledger: Arc<Ledger>,
     log: Replica,
@@ -366,6 +373,7 @@ impl<S: Store> Node<S> {
         now: Now,
     ) -> Result<Self, StoreError> {
         let id = NodeId::from_public_key(&identity.key.0);
+        let networks = networks::Networks::new(&config);
         let stored = StoredMembers::new(members, id, config.credentials.as_ref());
         let mut me = Member {
             id,
@@ -391,6 +399,7 @@ impl<S: Store> Node<S> {
         };
 
         Ok(Self {
+            networks,
             log: Replica::new(me.id, config.voters, store.log(), now.instant)?
                 .with(config.votes, config.retention),
             log_clients: LogClients::new(found_at, now.instant),
@@ -597,7 +606,7 @@ impl<S: Store> Node<S> {
             self.placement.on_persist_failed(persist_id, out);
         }
         for purpose in std::mem::take(&mut self.calls).into_values() {
-            if let Purpose::Introduction(_, Some(call)) = purpose {
+            if let Purpose::Introduction(_, Some(call)) | Purpose::Visit(_, Some(call)) = purpose {
                 let reply = Reply::Introduce(Err(CallError::Refused(error.to_string())));
                 out.push(Output::Reply(call, reply));
             }
@@ -656,6 +665,7 @@ impl<S: Store> Node<S> {
         Envelope {
             version: VERSION,
             cluster: self.cluster.clone(),
+            network: None,
             sender: me.id,
             incarnation: me.incarnation,
             body,

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `v` | protocol version |
 //! | `c` | cluster |
+//! | `w` | tag of the sender's open network, in requests |
 //! | `n` | node id of the sender, in answers |
 //! | `i` | incarnation of the sender |
 //! | `b` | the message itself |
@@ -40,6 +41,7 @@ mod grants;
 mod heartbeat;
 mod json;
 mod members;
+mod networks;
 mod packed;
 mod placement;
 mod pushes;
@@ -60,6 +62,7 @@ pub use json::{Decode, Encode};
 pub use members::{
     Introduction, JOIN_PERIOD, Join, MemberList, MembersRequest, Probe, Probed, Program,
 };
+pub use networks::{NetworkTag, Visit};
 pub use placement::{HandoffRequest, Keeps, MAX_COUNTED, MAX_REPORTED_SHARDS};
 pub use pushes::{
     MAX_PUSHED, PinAnswer, PinRequest, PinState, PushRequest, PushedPiece, WantedPin,
@@ -132,6 +135,9 @@ pub struct Envelope<T> {
     /// Cluster name.
     #[serde(rename = "c")]
     pub cluster: String,
+    /// The sender's open network, in a request of the core. Release 0.1.0 does not send it.
+    #[serde(rename = "w", default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<NetworkTag>,
     /// Sender. A request between nodes does not name it, because the connection identifies the
     /// caller.
     #[serde(
@@ -172,6 +178,7 @@ impl Envelope<()> {
         Envelope {
             version: self.version,
             cluster: self.cluster.clone(),
+            network: self.network,
             sender: self.sender,
             incarnation: self.incarnation,
             body,
@@ -347,6 +354,7 @@ mod tests {
         Envelope {
             version: VERSION,
             cluster: "gossip-cdn".into(),
+            network: None,
             sender,
             incarnation: 1_000,
             body,
@@ -355,7 +363,7 @@ mod tests {
 
     #[test]
     fn an_idle_exchange_is_small_and_reads_back() {
-        let digest = envelope(Digest {
+        let mut digest = envelope(Digest {
             root: Root {
                 sum: u128::MAX,
                 count: 10_000_000,
@@ -363,7 +371,9 @@ mod tests {
             members: 7,
             log: Some(u64::MAX),
             occupied: false,
+            visit: None,
         });
+        digest.network = Some(NetworkTag::of(uuid::Uuid::max()));
         let json = serde_json::to_string(&digest).expect("serialises");
         assert!(json.len() <= 200, "{json}");
         assert_eq!(

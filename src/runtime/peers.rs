@@ -365,6 +365,7 @@ pub fn head(store: &Store, cluster: &str) -> Envelope<()> {
     Envelope {
         version: VERSION,
         cluster: cluster.to_owned(),
+        network: None,
         sender: id,
         incarnation,
         body: (),
@@ -501,9 +502,13 @@ fn malformed(error: impl Display) -> CallError {
     CallError::Malformed(error.to_string())
 }
 
+/// The type of the problem with which a node refuses one of another open network.
+pub(crate) const OTHER_NETWORK: &str = "other-network";
+
 /// The types of the problems with which a node or a bootstrap node refuses a message, without their
 /// common prefix.
-const REFUSALS: [&str; 10] = [
+const REFUSALS: [&str; 11] = [
+    OTHER_NETWORK,
     "not-admitted",
     "other-cluster",
     "unknown-version",
@@ -522,16 +527,19 @@ fn call_error_of(status: StatusCode, content_type: Option<&HeaderValue>, body: &
     if status == StatusCode::TOO_MANY_REQUESTS || status == StatusCode::SERVICE_UNAVAILABLE {
         return CallError::Busy;
     }
-    let Some(detail) = refusal_detail(content_type, body) else {
+    let Some((kind, detail)) = refusal_in(content_type, body) else {
         // This is another server, a proxy, or a node that does not know the route.
         return CallError::Unreachable;
     };
+    if kind == OTHER_NETWORK {
+        return CallError::OtherNetwork;
+    }
     let detail: String = detail.chars().take(MAX_DETAIL_CHARS).collect();
     CallError::Refused(format!("{}: {detail}", status.as_u16()))
 }
 
-/// Returns the explanation in a response, if the response is one of the [`REFUSALS`].
-fn refusal_detail(content_type: Option<&HeaderValue>, body: &[u8]) -> Option<String> {
+/// Returns the type of a response and its explanation, if it is one of the [`REFUSALS`].
+fn refusal_in(content_type: Option<&HeaderValue>, body: &[u8]) -> Option<(&'static str, String)> {
     #[derive(Deserialize)]
     struct Refusal {
         r#type: String,
@@ -545,7 +553,8 @@ fn refusal_detail(content_type: Option<&HeaderValue>, body: &[u8]) -> Option<Str
     }
     let refusal: Refusal = serde_json::from_slice(body).ok()?;
     let kind = refusal.r#type.strip_prefix("urn:gossip-cdn:problem:")?;
-    REFUSALS.contains(&kind).then_some(refusal.detail)
+    let kind = REFUSALS.into_iter().find(|known| *known == kind)?;
+    Some((kind, refusal.detail))
 }
 
 #[cfg(test)]
@@ -622,6 +631,7 @@ mod tests {
         Envelope {
             version: VERSION,
             cluster: "test".into(),
+            network: None,
             sender: NodeId::from_public_key(&[1; 32]),
             incarnation: 1,
             body,
@@ -794,7 +804,11 @@ mod tests {
         };
         for kind in REFUSALS {
             let error = call_error_of(StatusCode::CONFLICT, Some(&problem), &body(kind));
-            assert_eq!(error, CallError::Refused("409: why".into()));
+            let expected = match kind {
+                OTHER_NETWORK => CallError::OtherNetwork,
+                _ => CallError::Refused("409: why".into()),
+            };
+            assert_eq!(error, expected);
         }
         let text = HeaderValue::from_static("text/html");
         for (kind, body) in [

@@ -40,6 +40,9 @@ pub struct LastBackup {
 pub struct StatusResponse {
     /// The node id.
     pub id: String,
+    /// The ids that the node's data had before it was restored, oldest first.
+    #[serde(default)]
+    pub former_ids: Vec<String>,
     /// The node's name, which is only a label for people.
     pub name: String,
     /// The name of the node's cluster.
@@ -342,11 +345,31 @@ pub struct HistoryResponse {
     /// The ids of other message histories, used by nodes that were in contact with this node in the
     /// last two minutes.
     pub apart: Vec<String>,
+    /// The id of the first history, which a recovery keeps. It is the id of an open network.
+    #[serde(default)]
+    pub ancestor: Option<String>,
+    /// The other open networks that this node has met in the last two minutes.
+    #[serde(default)]
+    pub other_networks: Vec<OtherNetworkResponse>,
     /// The ids of the message histories that this node has left and archived.
     pub set_aside: Vec<String>,
     /// Up to 16 live members whose message log conflicts with this node's log. This is empty unless
     /// a node is malicious or a voter has lost data from its disk.
     pub forks: Vec<ForkResponse>,
+}
+
+/// Another open network, with which a node exchanges nothing.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct OtherNetworkResponse {
+    /// The id of that network, for `--merge-into`.
+    pub id: String,
+    /// The address of one of its nodes.
+    pub address: String,
+    /// The number of its nodes.
+    pub nodes: usize,
+    /// Whether it is the larger of the two networks. Both agree on that, even if they have the same
+    /// number of nodes.
+    pub larger: bool,
 }
 
 /// A member whose order of messages differs from this node's.

@@ -578,6 +578,11 @@ impl Store {
         reading(|| self.shared.view()?.meta(tables::CONTACTS)).map(Option::unwrap_or_default)
     }
 
+    /// Returns the ids that the node's data had before it was restored, oldest first.
+    pub fn former_ids(&self) -> Result<Vec<NodeId>, StoreError> {
+        reading(|| self.shared.view()?.meta(tables::FORMER_IDS)).map(Option::unwrap_or_default)
+    }
+
     /// Closes the store to further changes. The writer commits what is queued and ends.
     pub fn close(&self) {
         self.shared.queue.close();

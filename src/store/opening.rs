@@ -982,7 +982,7 @@ mod tests {
         assert_eq!(first.id, NodeId::from_public_key(&first.public));
         let restored = crate::Restoration::of_copy(dir.path(), [9; 32].into())
             .unwrap()
-            .finish(true)
+            .finish(gossip_cdn_protocol::model::fixture::node(1), true)
             .unwrap()
             .identity();
         assert_eq!((restored.incarnation, restored.secret), (1, [9; 32]));
@@ -1008,7 +1008,7 @@ mod tests {
         drop((store, writer));
         let store = crate::Restoration::of_copy(dir.path(), [9; 32].into())
             .unwrap()
-            .finish(true)
+            .finish(gossip_cdn_protocol::model::fixture::node(1), true)
             .unwrap();
         assert_eq!(store.blob(blob(1)).unwrap(), Some(record));
     }

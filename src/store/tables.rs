@@ -325,6 +325,8 @@ pub(super) const INCARNATION: &str = "incarnation";
 pub(super) const CREDENTIALS: &str = "admission";
 /// In [`META`]: the addresses that were introduced by hand and never answered, JSON.
 pub(super) const CONTACTS: &str = "contacts";
+/// In [`META`]: the ids that the node's data had before its restores, oldest first, JSON.
+pub(super) const FORMER_IDS: &str = "former-ids";
 /// In [`META`]: the ledger of access keys, JSON.
 pub(super) const LEDGER: &str = "access-keys";
 /// In [`META`]: the last time that the node has seen, and its doubts about it, JSON.

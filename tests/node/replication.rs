@@ -19,6 +19,7 @@ mod pushes;
 mod readiness;
 mod recovery;
 mod second_copy;
+mod separation;
 mod shutdown;
 mod strong;
 pub(crate) mod transfers;

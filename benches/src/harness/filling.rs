@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use gossip_cdn_cluster::interruption::go_on;
 use gossip_cdn_cluster::noise;
 use gossip_cdn_cluster::voice::Voice;
+use gossip_cdn_protocol::NetworkId;
 use gossip_cdn_protocol::sync::records::MAX_PENDING;
+use gossip_cdn_protocol::wire::NetworkTag;
 use gossip_cdn_protocol::wire::{Envelope, MAX_RECORDS, RecordEntry, VERSION};
 use gossip_cdn_protocol::{
     BlobId, Content, ContentHash, NodeId, Payload, Record, Sha256Digest, Stamp, Version, WallTime,
@@ -95,16 +97,20 @@ where
 pub(crate) struct Giver {
     voice: Voice,
     cluster: String,
+    network: Option<NetworkTag>,
 }
 
 impl Giver {
-    /// A node that does not exist, in the cluster of this one.
+    /// A node that does not exist, in the network of this one.
     pub(crate) fn stranger(client: &mut Client) -> Result<Self, Broken> {
         let status = client.status()?;
         let cluster = status["cluster"].as_str().unwrap_or_default().to_owned();
+        let ancestor: Option<NetworkId> =
+            serde_json::from_value(status["history"]["ancestor"].clone())?;
         Ok(Self {
             voice: Voice::new([77; 32]),
             cluster,
+            network: ancestor.map(|id| NetworkTag::of(id.0)),
         })
     }
 
@@ -174,6 +180,7 @@ impl Giver {
         let envelope = Envelope {
             version: VERSION,
             cluster: self.cluster.clone(),
+            network: self.network,
             sender: self.voice.id,
             incarnation: 1,
             body,
@@ -245,6 +252,7 @@ mod tests {
             records.len()
         );
         let giver = Giver {
+            network: None,
             voice: Voice::new([77; 32]),
             cluster: "c".into(),
         };

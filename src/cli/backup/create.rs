@@ -16,6 +16,7 @@ use clap::Args;
 use gossip_cdn_model::admission::{Attestation, Signer};
 use gossip_cdn_model::{Block, ContentHash};
 use gossip_cdn_schema::backup::{Frame, Manifest, encode_saved};
+use gossip_cdn_schema::members::Members;
 use gossip_cdn_schema::placement::PlacementResponse;
 use gossip_cdn_schema::plural::counted;
 use gossip_cdn_schema::status::StatusResponse;
@@ -80,6 +81,8 @@ struct Run<'a> {
     signer: Signer,
     /// The hash of the name of the node's cluster.
     cluster: ContentHash,
+    /// The ids of the node, of its data before a restore, and of all members that it has known.
+    relatives: BTreeSet<String>,
     /// Whether the network has a replicated log, in which the backup can be recorded.
     has_log: bool,
     /// Whether the node was behind its network when the run began.
@@ -105,7 +108,10 @@ pub(super) async fn run(screen: &Screen, arguments: CreateArgs) -> Outcome {
     // The signature of a fixed text tells who the node is. Only this node can make that signature,
     // so it is also the passphrase for the progress that the uploader saves at another S3 server.
     let (attestation, signer) = sign(&client, ContentHash::of(STATE_PURPOSE)).await?;
+    let Members { members } = client.json("/-/members").await?;
+    let member_ids = members.into_iter().map(|member| member.id);
     let run = Run {
+        relatives: member_ids.chain(status.former_ids.clone()).collect(),
         screen,
         place: &place,
         client,
@@ -241,13 +247,20 @@ impl Run<'_> {
     /// Reads the generations. Fails if one belongs to another network or owner.
     async fn read_own_generations(&self) -> Result<Generations, CommandError> {
         let generations = Generations::read(self.place).await?;
+        // An open network has no key. Its generations are known by the nodes that have made them,
+        // and a node that has lost its data folder knows none of those until it has joined again.
+        let is_relative =
+            |other: &Generation| self.relatives.contains(&other.signer.node.to_string());
+        let is_stranger =
+            self.signer.membership.is_none() && !generations.valid.iter().any(is_relative);
         for other in &generations.valid {
-            if other.signer.membership != self.signer.membership
+            if is_stranger
+                || other.signer.membership != self.signer.membership
                 || other.summary.cluster != self.cluster
             {
                 return Err(CommandError::Usage(format!(
                     "{} holds the backups of another network or owner, such as {} of node {}; \
-                     choose another place",
+                     choose another place, or restore from there if this node has lost its data",
                     self.place,
                     other.summary.path(),
                     other.signer.node

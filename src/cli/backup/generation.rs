@@ -36,7 +36,7 @@ pub(super) struct Summary {
     pub(super) number: u64,
     /// The moment that the generation shows.
     pub(super) time: WallTime,
-    /// The hash of the cluster's name, which is all that identifies an open network.
+    /// The hash of the cluster's name.
     pub(super) cluster: ContentHash,
     /// Whether the run got all recent writes, and all contents that it asked for.
     pub(super) is_complete: bool,

@@ -96,10 +96,11 @@ impl DemoConfig {
 
     /// Returns the configuration of the bootstrap node.
     pub(crate) fn bootstrap(&self) -> gossip_cdn_bootstrap::Config {
-        gossip_cdn_bootstrap::Config::new(
-            (Ipv4Addr::LOCALHOST, self.base_port).into(),
-            self.data.join("bootstrap"),
-        )
+        let address = (Ipv4Addr::LOCALHOST, self.base_port).into();
+        gossip_cdn_bootstrap::Config {
+            is_demo: true,
+            ..gossip_cdn_bootstrap::Config::new(address, self.data.join("bootstrap"))
+        }
     }
 
     /// Returns how many nodes the demo starts with. Every node of an earlier run is included,

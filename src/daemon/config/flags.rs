@@ -9,6 +9,7 @@ use std::str::FromStr;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use gossip_cdn_dns::Location;
+use gossip_cdn_protocol::NetworkId;
 use gossip_cdn_protocol::model::grant::Secret;
 use gossip_cdn_protocol::model::layout::CopyCount;
 use gossip_cdn_schema::size::Size;
@@ -308,6 +309,15 @@ pub struct NodeArgs {
         help_heading = "Network"
     )]
     pub(super) found: bool,
+    /// Move this node with its files into the open network with that id, which `gossip-cdn doctor`
+    /// shows. That cannot be undone; use it on every node of this node's network
+    #[arg(
+        long,
+        value_name = "ID",
+        env = "GOSSIP_CDN_MERGE_INTO",
+        help_heading = "Network"
+    )]
+    pub(super) merge_into: Option<NetworkId>,
     /// Maximum number of nodes that vote on the order of writes and messages, 1 to 7: more voters
     /// tolerate more failures, fewer cause less traffic. Use the same value on all nodes [default:
     /// 7]
@@ -649,6 +659,7 @@ impl NodeArgs {
             cluster: self.cluster.or(file.cluster),
             lan: self.lan.or(file.lan),
             found: self.found || file.found,
+            merge_into: self.merge_into.or(file.merge_into),
             voters: self.voters.or(file.voters),
             no_vote: self.no_vote || file.no_vote,
             host: list_or(self.host, file.host),

@@ -39,6 +39,7 @@ pub(super) fn new_greeter(
     let head = Envelope {
         version: VERSION,
         cluster: cluster.to_owned(),
+        network: None,
         sender: id,
         incarnation: 0,
         body: (),

@@ -163,6 +163,7 @@ fn core_config(
         placement: config.placement(store.disk_count()),
         found: config.found || is_alone,
         standalone: config.named_bootstraps().is_empty(),
+        merge_into: config.merge_into,
         voters: config.voters,
         votes: config.votes,
         retention: config.retention,

@@ -77,6 +77,13 @@ impl Founding {
         self.ancestor() == other.ancestor() && self.timeline() > other.timeline()
     }
 
+    /// Returns whether both logs were founded with one of the same voters. Their founders had then
+    /// met that node before it had a log, so they are rivals in one new network.
+    pub fn shares_first_voter_with(&self, other: &Self) -> bool {
+        let are_originals = self.descent.is_none() && other.descent.is_none();
+        are_originals && !self.epoch().voters.is_disjoint(&other.epoch().voters)
+    }
+
     /// Returns the id that stands for this log as the writer of the versions that it decides. A log
     /// from a recovery encodes its timeline in the id. `network` is `None` in an open network.
     pub fn writer_id(&self, network: Option<NetworkId>) -> NodeId {

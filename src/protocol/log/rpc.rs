@@ -235,7 +235,7 @@ impl Head {
     /// They do so only if nobody relies on their log: their records survive, because anti-entropy
     /// spreads them. If neither log is relied on, both sides choose the same one to yield.
     pub fn yields_to(&self, other: &Self) -> bool {
-        if self.stake() == Stake::Shared {
+        if self.is_relied_on() {
             return false;
         }
         if self.stake() != other.stake() {
@@ -264,6 +264,11 @@ impl Head {
             return other.lone;
         }
         self.founding.id < other.founding.id
+    }
+
+    /// Returns whether other nodes or clients rely on this log, or may do so.
+    pub fn is_relied_on(&self) -> bool {
+        self.stake() == Stake::Shared
     }
 
     /// Returns what the nodes of this log would lose by leaving it.

@@ -82,6 +82,15 @@ impl Membership {
         Some(claim)
     }
 
+    /// Removes all members that have never answered this node.
+    pub(crate) fn remove_strangers(&mut self) {
+        let ids = self.peers.keys().copied();
+        let strangers: Vec<NodeId> = ids.filter(|id| !self.has_met(*id)).collect();
+        for id in strangers {
+            self.remove_member(id);
+        }
+    }
+
     /// Removes a member as if this node had never heard of it.
     fn remove_member(&mut self, id: NodeId) {
         let Some(peer) = self.peers.remove(&id) else {

@@ -76,8 +76,8 @@ impl Unproven {
 
 impl Membership {
     /// Returns whether this node may call `target` now. Calls to a verified address are always
-    /// allowed. Other calls are counted, and limited.
-    pub fn may_call(&mut self, target: &Target, is_callback: bool) -> bool {
+    /// allowed. Other calls are counted, and limited. Callbacks and visits have their own limit.
+    pub fn may_call(&mut self, target: &Target, has_own_limit: bool) -> bool {
         if self.is_verified_address(target) {
             return true;
         }
@@ -85,8 +85,8 @@ impl Membership {
         let has_relays = member.is_some_and(|member| !member.relays().is_empty());
         // Each route to an address has its own limit. The first direct calls to a member behind a
         // NAT fail, and that must delay neither its callback nor the calls through its relays.
-        let route = if is_callback {
-            "callback "
+        let route = if has_own_limit {
+            "own "
         } else if has_relays {
             "relayed "
         } else {

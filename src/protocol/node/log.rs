@@ -9,9 +9,12 @@
 //! 3. Messages that clients send while the node is joining a log are held, and accepted once it has
 //!    joined.
 
+mod apart;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use self::apart::OtherLogs;
 use crate::calls::{ClientCall, PeerCall, PersistId};
 use crate::io::{
     AdoptError, Event, LogStatus, Outbox, Output, Persist, Reply, Said, Say, SayError, Standing,
@@ -23,7 +26,6 @@ use crate::log::rpc::{Ask, Head, LogAnswer, LogCall};
 use crate::model::error::StoreError;
 use crate::model::ids::NodeId;
 use crate::model::time::{Instant, Now};
-use crate::node::apart::OtherLogs;
 use crate::node::{AfterPersist, Node, Purpose, StopReason};
 use crate::planted::{Bug, is_planted};
 use crate::store::Store;
@@ -343,6 +345,7 @@ impl<S: Store> Node<S> {
 
         out.push(Output::Event(Event::LogJoined(founding)));
         self.log_clients.other_logs.forget(founding.id);
+        self.on_network_joined(now, founding, out);
         if let Some(call) = self.log_clients.adopting.take() {
             out.push(Output::Reply(call, Reply::AdoptLog(Ok(founding))));
         }
@@ -425,26 +428,27 @@ impl<S: Store> Node<S> {
         id: uuid::Uuid,
         out: &mut Outbox,
     ) {
-        match self.adoptable_log(id) {
+        match self.adoptable_log(now, id) {
             Ok(founding) => {
                 self.log_clients.adopting = Some(call);
-                self.with_log(now, out, |replica, _, out| replica.adopt(founding, out));
+                self.join_log(now, founding, out);
             }
             Err(error) => out.push(Output::Reply(call, Reply::AdoptLog(Err(error)))),
         }
     }
 
     /// Looks up another log that this node has met, and has never belonged to.
-    fn adoptable_log(&self, id: uuid::Uuid) -> Result<Founding, AdoptError> {
+    fn adoptable_log(&self, now: Now, id: uuid::Uuid) -> Result<Founding, AdoptError> {
         if self.belongs_to_log(id) {
             return Err(AdoptError::Current);
         }
         if self.log.has_left(id) {
             return Err(AdoptError::Left);
         }
-        self.log_clients
-            .other_logs
-            .find(id)
+        let networks = self.other_networks(now.instant);
+        let mut logs = networks.iter().map(|network| network.founding);
+        logs.find(|log| log.id == id)
+            .or_else(|| self.log_clients.other_logs.find(id))
             .ok_or(AdoptError::Unknown)
     }
 
@@ -706,6 +710,7 @@ impl<S: Store> Node<S> {
         LogStatus {
             founding: log.founding(),
             apart: self.log_clients.other_logs.reported(now.instant),
+            other_networks: self.other_networks(now.instant),
             forks: log.forks(&self.membership),
             epoch: log.epoch().clone(),
             leader: log.leader(),

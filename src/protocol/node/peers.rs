@@ -1,7 +1,7 @@
 //! Dispatches the requests of peers, and the answers to this node's calls.
 //!
 //! Every message is validated before it changes any state: protocol version, cluster name, size
-//! limits and, in a closed network, the sender's membership.
+//! limits, and the sender's network or, in a closed one, its membership.
 
 use crate::calls::{OwnCall, PeerCall};
 use crate::io::{CallError, Event, Misbehaviour, Outbox, Output, Refusal, Scan, ScanPurpose};
@@ -38,9 +38,17 @@ impl<S: Store> Node<S> {
         request: Envelope<Request>,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let response = match self.admit_request(now, &request, out) {
-            Ok(from) => self.serve_request(now, from, call, request.body, out)?,
-            Err(refusal) => Some(Err(refusal)),
+        let response = if let Request::Exchange(digest) = &request.body
+            && let Some(visit) = &digest.visit
+            && !self.is_closed_network()
+        {
+            let checked = self.check_request(now, &request, out);
+            Some(checked.map(|_| self.on_visit(now, &request, visit, out)))
+        } else {
+            match self.admit_request(now, &request, out) {
+                Ok(from) => self.serve_request(now, from, call, request.body, out)?,
+                Err(refusal) => Some(Err(refusal)),
+            }
         };
 
         if self.has_renounced_key() {
@@ -68,6 +76,7 @@ impl<S: Store> Node<S> {
         out: &mut Outbox,
     ) -> Result<NodeId, Refusal> {
         let from = self.check_request(now, request, out)?;
+        self.check_network(now, request, out)?;
         self.on_heard_from(now, from, request.incarnation, out);
         self.callbacks.on_called(from, now.instant);
         self.reserve_capacity(now, from, &request.body)?;
@@ -146,7 +155,9 @@ impl<S: Store> Node<S> {
                 });
                 Answer::Layout(self.placement.layout().clone())
             }
-            Request::Exchange(digest) => Answer::Exchange(self.on_exchange(now, from, digest, out)),
+            Request::Exchange(digest) => {
+                Answer::Exchange(self.on_exchange(now, from, &digest, out))
+            }
             Request::Partitions(_) => Answer::Partitions(self.partitions()),
             Request::Submit(batch) => Answer::Submitted(self.on_submission(now, from, batch, out)),
             Request::Barrier(request) => Answer::Barrier(self.on_last_vote(request)),
@@ -376,13 +387,23 @@ impl<S: Store> Node<S> {
         let Some(purpose) = self.calls.remove(&call) else {
             return Ok(());
         };
-        let envelope = match self.check_answer(now, &purpose, result, out) {
+        let envelope = match self.check_answer(now, call, &purpose, result, out) {
             Ok(envelope) => envelope,
+            Err(CallError::OtherNetwork) if !matches!(purpose, Purpose::Visit(..)) => {
+                if let Some(error) = self.on_outside_answer(now, &purpose, out) {
+                    self.on_no_answer(now, purpose, error, out);
+                }
+                return Ok(());
+            }
             Err(error) => {
                 self.on_no_answer(now, purpose, error, out);
                 return Ok(());
             }
         };
+        if let Purpose::Visit(address, operator) = purpose {
+            self.on_visit_answered(now, address, operator, &envelope, out);
+            return Ok(());
+        }
 
         self.clear_incidents(envelope.sender);
         self.membership.on_call_ended(envelope.sender, true);
@@ -401,11 +422,13 @@ impl<S: Store> Node<S> {
         self.on_answer(now, purpose, envelope, out)
     }
 
-    /// Checks an answer's version, cluster and size limits, and that it comes from the member that
-    /// was called. Reports misbehaviour, and an address that another node has taken over.
+    /// Checks an answer's version, cluster, network and size limits, and that it comes from the
+    /// member that was called. Reports misbehaviour, and an address that another node has taken
+    /// over.
     fn check_answer(
         &mut self,
         now: Now,
+        call: OwnCall,
         purpose: &Purpose,
         result: Result<Envelope<Answer>, CallError>,
         out: &mut Outbox,
@@ -444,6 +467,9 @@ impl<S: Store> Node<S> {
         if !self.is_from_member(&envelope) {
             let reason = "the peer is not a member of this closed network".into();
             return Err(CallError::Refused(reason));
+        }
+        if !matches!(purpose, Purpose::Visit(..)) && !self.is_answer_from_inside(call, &envelope) {
+            return Err(CallError::OtherNetwork);
         }
         Ok(envelope)
     }
@@ -610,6 +636,9 @@ impl<S: Store> Node<S> {
             Purpose::Introduction(address, operator) => {
                 self.on_introduction_ended(now, &address, operator, Err(error), out)
             }
+            Purpose::Visit(address, operator @ Some(_)) => {
+                self.on_introduction_ended(now, &address, operator, Err(error), out)
+            }
             Purpose::Join(address) => {
                 self.contacts
                     .on_join_ended(&address, false, now.instant, &mut self.rng)
@@ -644,6 +673,7 @@ impl<S: Store> Node<S> {
             }
             // Nothing waits for the results of these calls.
             Purpose::Members { .. }
+            | Purpose::Visit(_, None)
             | Purpose::Time(_)
             | Purpose::Acks(_)
             | Purpose::Grants(_)
@@ -732,6 +762,7 @@ impl<S: Store> Node<S> {
             | Purpose::Grants(_)
             | Purpose::Warning(_)
             | Purpose::Introduction(..)
+            | Purpose::Visit(..)
             | Purpose::Farewell
             | Purpose::Join(_) => true,
         }
@@ -754,7 +785,7 @@ impl Purpose {
     }
 
     /// Returns the member that was called, or `None` if the purpose names no member.
-    fn peer(&self) -> Option<NodeId> {
+    pub(super) fn peer(&self) -> Option<NodeId> {
         match self {
             Self::Exchange(peer)
             | Self::Sync(peer, _)
@@ -776,7 +807,7 @@ impl Purpose {
             | Self::Grants(peer)
             | Self::Holds(peer, _) => Some(*peer),
             Self::Ping(ping) => Some(ping.to),
-            Self::Introduction(..) | Self::Farewell | Self::Join(_) => None,
+            Self::Introduction(..) | Self::Visit(..) | Self::Farewell | Self::Join(_) => None,
         }
     }
 }

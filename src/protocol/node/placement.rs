@@ -170,9 +170,9 @@ impl<S: Store> Node<S> {
     }
 
     /// Returns whether this node belongs to a log, and has founded it or is one of the network's
-    /// first voters.
+    /// first voters. A log that it is leaving does not count.
     fn has_founded_log(&self) -> bool {
-        let Some(founding) = self.log.founding() else {
+        let Some(founding) = self.log.founding().filter(|_| !self.log.is_joining()) else {
             return false;
         };
         let is_first_voter = self

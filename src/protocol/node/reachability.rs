@@ -178,7 +178,7 @@ impl<S: Store> Node<S> {
                 }
             }
             // A refusal shows that the connection works.
-            CallError::Refused(_) | CallError::Incompatible(_) => {
+            CallError::Refused(_) | CallError::OtherNetwork | CallError::Incompatible(_) => {
                 self.answer_probe_request(call, Probed { alive: true }, out);
             }
             CallError::Unreachable | CallError::AnotherNode(_) | CallError::Malformed(_) => {

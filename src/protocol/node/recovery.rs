@@ -626,7 +626,8 @@ impl<S: Store> Node<S> {
     /// present log and no way to reach another node.
     fn found_if_stranded(&mut self, now: Now, out: &mut Outbox) {
         let is_stranded = crate::writes::is_stranded(&self.log, &self.membership)
-            && self.contacts.introduced().is_empty();
+            && self.contacts.introduced().is_empty()
+            && !self.is_meeting_members();
         if !is_stranded || self.acceptance() != Acceptance::Accepted {
             return;
         }

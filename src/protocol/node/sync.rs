@@ -128,6 +128,7 @@ impl<S: Store> Node<S> {
             members: self.membership.fingerprint() ^ layout,
             log: self.log.fingerprint(),
             occupied: self.sync.is_occupied(&self.membership, now.instant),
+            visit: None,
         }
     }
 
@@ -137,7 +138,7 @@ impl<S: Store> Node<S> {
         &mut self,
         now: Now,
         peer: NodeId,
-        theirs: Digest,
+        theirs: &Digest,
         out: &mut Outbox,
     ) -> Compared {
         let ours = self.digest(now);

@@ -75,15 +75,22 @@ impl<S: Store> Node<S> {
             return;
         }
         let call = OwnCall(self.ids.next());
-        let is_callback = matches!(purpose, Purpose::Callback(..));
+        // These calls follow failed ones, which may have used up the limit of their address.
+        let has_own_limit = matches!(purpose, Purpose::Callback(..) | Purpose::Visit(..));
         // The rate limit protects against forged messages, so an operator's introduction is exempt.
-        let is_for_operator = matches!(purpose, Purpose::Introduction(_, Some(_)));
+        let is_for_operator = matches!(
+            purpose,
+            Purpose::Introduction(_, Some(_)) | Purpose::Visit(_, Some(_))
+        );
         let is_allowed = self.expelled.is_none()
-            && (self.membership.may_call(&target, is_callback) || is_for_operator);
+            && (self.membership.may_call(&target, has_own_limit) || is_for_operator);
 
         if is_allowed {
             self.calls.insert(call, purpose);
-            out.push(Output::Call(call, target, self.envelope(request)));
+            let mut envelope = self.envelope(request);
+            envelope.network = self.network_tag();
+            self.networks.on_call(call, envelope.network);
+            out.push(Output::Call(call, target, envelope));
         } else if matches!(purpose, Purpose::Ping(_)) {
             // The ping is dropped, and counts as missed at its timeout. If it failed as busy, that
             // would count as a sign of life.

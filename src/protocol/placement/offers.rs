@@ -5,7 +5,8 @@
 //! A periodic capacity check updates this node's offer, and marks nodes that have been down for too
 //! long so that repair replaces their copies.
 //!
-//! 1. The node that creates the log also chooses the initial settings of a new network.
+//! 1. The node that creates the log also chooses the initial settings of a new network. A node that
+//!    moves to another network brings no settings.
 //! 2. Every node has an owner, and the founder is the owner who created the network. Only the
 //!    founder's nodes change the settings. A node accepts settings only from nodes of the founder
 //!    or of its own owner.
@@ -125,7 +126,7 @@ impl Placement {
             return Ok(());
         }
         self.next_capacity_check = cx.now.instant + CAPACITY_CHECK_INTERVAL;
-        self.has_shards = self.layout.settings.is_some() && cx.records.store().space().has_shards;
+        self.has_shards = cx.records.store().space().has_shards;
 
         let overdrawn = self.overdrawn_guests(cx.members, cx.records.store());
         if overdrawn != self.overdrawn {
@@ -162,6 +163,13 @@ impl Placement {
             self.renew_offer(cx);
             self.announce_layout(cx, None);
         }
+    }
+
+    /// Drops the settings of the network that this node leaves. They would otherwise replace those
+    /// of the network that it joins, if they are later or greater.
+    pub(crate) fn forget_settings(&mut self, cx: &mut Context<'_, impl Store>) {
+        self.layout.settings = None;
+        self.save_layout(cx, None);
     }
 
     /// Queues the blocks whose pieces were damaged here. Requests a sweep if a suspect piece has

@@ -186,6 +186,7 @@ impl Played {
                     body: answer,
                     version: envelope.version,
                     cluster: "c".into(),
+                    network: None,
                 }),
             )
         };
@@ -230,6 +231,7 @@ impl Played {
             Envelope {
                 version: gossip_cdn_protocol::wire::VERSION,
                 cluster: "c".into(),
+                network: None,
                 sender: id(n),
                 incarnation: 1,
                 body,

@@ -391,6 +391,7 @@ fn a_change_while_cells_are_on_their_way_does_not_mix_instants() {
             let request = Envelope {
                 version: gossip_cdn_protocol::wire::VERSION,
                 cluster: "test".into(),
+                network: None,
                 sender: from.id,
                 incarnation: 1,
                 body: Request::Rumors(give),
@@ -452,10 +453,12 @@ fn who_finds_no_place_keeps_exchanging_and_comes_back_later() {
             members: 0,
             log: None,
             occupied: false,
+            visit: None,
         });
         let from = Envelope {
             version: gossip_cdn_protocol::wire::VERSION,
             cluster: "test".into(),
+            network: None,
             sender: member(n).id,
             incarnation: 1,
             body: digest,

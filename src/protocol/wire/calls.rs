@@ -238,6 +238,7 @@ fn read<'a, T: Deserialize<'a>, U>(
     let Envelope {
         version,
         cluster,
+        network,
         sender,
         incarnation,
         body,
@@ -245,6 +246,7 @@ fn read<'a, T: Deserialize<'a>, U>(
     Ok(Envelope {
         version,
         cluster,
+        network,
         sender,
         incarnation,
         body: wrap(body),

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use crate::model::member::UPGRADE_ADVICE;
 
 /// The protocol version that this release sends.
-pub const VERSION: u32 = 16;
+pub const VERSION: u32 = 17;
 /// The version of the first release.
 const FIRST_RELEASED: u32 = 16;
 

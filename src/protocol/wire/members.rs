@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{BodyError, MAX_MEMBERS, Rules, at_most};
+use super::{BodyError, MAX_MEMBERS, NetworkTag, Rules, at_most};
 use crate::model::horizon::Horizon;
 use crate::model::ids::NodeId;
 use crate::model::member::{Member, MemberError, is_base_url};
@@ -121,6 +121,13 @@ pub struct Join {
     /// receiver is the first bootstrap node of its list.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_found: bool,
+    /// Its open network. A closed network has no tag, and release 0.1.0 sends none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<NetworkTag>,
+    /// Whether the node calls the default address, because its operator has named no bootstrap
+    /// node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unasked: bool,
 }
 
 /// What a [`Join`] says about the program that runs the core.

@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, at_most,
-    packed, validate_entries,
+    BodyError, FIRST_CELLS, MAX_CELLS_SENT, MAX_ITEMS, MAX_RECORDS, RecordEntry, Rules, Visit,
+    at_most, packed, validate_entries,
 };
 use crate::log::rpc::Head;
 use crate::model::horizon::Horizon;
@@ -17,7 +17,7 @@ use crate::model::time::WallTime;
 use crate::model::version::Malformed;
 
 /// The digest that opens an exchange.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {
     /// Root of the record set.
     #[serde(rename = "r")]
@@ -32,6 +32,9 @@ pub struct Digest {
     /// cells.
     #[serde(rename = "o", default, skip_serializing_if = "std::ops::Not::not")]
     pub occupied: bool,
+    /// Present if the sender only wants to know whether both nodes belong to the same network.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub visit: Option<Box<Visit>>,
 }
 
 /// The answer to a [`Digest`], which says what differs. If everything is equal and the ledger is
@@ -69,6 +72,9 @@ pub struct Compared {
     /// The time on the answering node's own clock.
     #[serde(rename = "t")]
     pub time: WallTime,
+    /// The answer to [`Digest::visit`]. Nothing was compared then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub visit: Option<Box<Visit>>,
 }
 
 /// Asks for more cells of a sketch that the receiver keeps for the sender.
@@ -208,7 +214,8 @@ fn exactly(found: usize, bound: usize) -> Result<(), BodyError> {
 
 impl Rules for Digest {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
-        Ok(horizon.counts([self.root.count])?)
+        horizon.counts([self.root.count])?;
+        self.visit.validate(horizon)
     }
 }
 
@@ -238,6 +245,7 @@ impl Rules for PartitionsRequest {}
 impl Rules for Compared {
     fn validate(&self, horizon: Horizon) -> Result<(), BodyError> {
         horizon.counts(self.root.map(|root| root.count))?;
+        self.visit.validate(horizon)?;
         let has_sketch = self.root.is_some() && self.sketch.is_some();
         let expected_cells = if has_sketch { FIRST_CELLS } else { 0 };
         exactly(self.cells.len(), expected_cells)

@@ -140,6 +140,13 @@ fn log(event: &Event, names: &Names) {
             "this node and another member have separate message histories; choose the history to \
              keep, and run `gossip-cdn message adopt` on the nodes that have the other history"
         ),
+        Event::OtherNetwork(other) => tracing::warn!(
+            address = other.address,
+            network = %other.founding.ancestor(),
+            "this node has met a node of another network, and exchanges nothing with it; if that \
+             is a mistake, correct --bootstrap or --lan. To merge both networks, start the nodes \
+             of one with --merge-into, as `gossip-cdn doctor` describes"
+        ),
         Event::FloorLost => {
             tracing::warn!(
                 "no surviving node had all records, so objects that were deleted may return after \

@@ -6,6 +6,8 @@ use gossip_cdn_protocol::io::Refusal;
 use gossip_cdn_protocol::wire::VERSION;
 use gossip_cdn_server::problem::Problem;
 
+use crate::peers::OTHER_NETWORK;
+
 /// Returns the response that asks a peer to retry later. `why` names the limit that was reached.
 pub(super) fn busy(why: &str) -> Problem {
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "busy", why).header("Retry-After", 1)
@@ -15,6 +17,7 @@ pub(super) fn busy(why: &str) -> Problem {
 pub(super) fn refused(refusal: &Refusal) -> Problem {
     let (status, kind) = match refusal {
         Refusal::OtherCluster { .. } => (StatusCode::CONFLICT, "other-cluster"),
+        Refusal::OtherNetwork => (StatusCode::CONFLICT, OTHER_NETWORK),
         Refusal::Incompatible(_) => (StatusCode::UPGRADE_REQUIRED, "unknown-version"),
         Refusal::NotAdmitted(_) => (StatusCode::FORBIDDEN, "not-admitted"),
         Refusal::Malformed(_) | Refusal::FromSelf => (StatusCode::BAD_REQUEST, "malformed"),

@@ -816,6 +816,7 @@ mod tests {
         let head = Envelope {
             version: 1,
             cluster: "test".into(),
+            network: None,
             sender,
             incarnation: 1,
             body: (),

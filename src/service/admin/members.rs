@@ -82,9 +82,12 @@ impl Service {
                 let description = self.describe_members(&[view]).await?.remove(0);
                 Ok(Introduced::Member(Box::new(description)))
             }
-            Err(CallError::Unreachable | CallError::AnotherNode(_) | CallError::Busy) => {
-                Ok(Introduced::Pending(address))
-            }
+            Err(
+                CallError::Unreachable
+                | CallError::AnotherNode(_)
+                | CallError::OtherNetwork
+                | CallError::Busy,
+            ) => Ok(Introduced::Pending(address)),
             Err(CallError::Refused(why)) => Err(Error::Conflict(
                 "other-cluster",
                 format!("Cannot connect to the other node: {why}."),

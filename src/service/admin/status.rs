@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use gossip_cdn_protocol::io::{Counters, LogStatus, Status};
+use gossip_cdn_protocol::io::{Counters, LogStatus, OtherNetwork, Status};
 use gossip_cdn_protocol::log::chain::Fork;
 use gossip_cdn_protocol::log::transaction::Signal;
 use gossip_cdn_protocol::model::time::Doubt;
@@ -12,8 +12,8 @@ use gossip_cdn_schema::cache::CacheResponse;
 use gossip_cdn_schema::status::UploadQueue;
 use gossip_cdn_schema::status::{
     Damage, Disk, EpochResponse, ForkResponse, HistoryResponse, JobState, Misbehaved,
-    RefusalReason, ScrubResponse, Standing, StatusResponse, TimeSource, TimeStatus,
-    TransactionResponse,
+    OtherNetworkResponse, RefusalReason, ScrubResponse, Standing, StatusResponse, TimeSource,
+    TimeStatus, TransactionResponse,
 };
 use gossip_cdn_schema::time::rfc3339;
 use gossip_cdn_server::endpoints::Ready;
@@ -55,8 +55,11 @@ impl Service {
         let usage = self.store.usage();
         let misbehaviour = misbehaviour(strangers, &status);
         let standing = describe_standing(self, &status);
+        // The status must also be available while the store cannot be read.
+        let former_ids = self.store.former_ids().unwrap_or_default();
         Ok(StatusResponse {
             id: status.id.to_string(),
+            former_ids: former_ids.iter().map(ToString::to_string).collect(),
             name: self.settings.name.clone(),
             cluster: status.cluster,
             standing,
@@ -264,6 +267,15 @@ fn describe_epoch(status: &LogStatus, me: NodeId) -> EpochResponse {
     }
 }
 
+fn describe_network(other: &OtherNetwork) -> OtherNetworkResponse {
+    OtherNetworkResponse {
+        id: other.founding.ancestor().to_string(),
+        address: other.address.clone(),
+        nodes: other.nodes,
+        larger: other.is_larger,
+    }
+}
+
 /// Describes the size and the state of this node's replica of the log.
 fn describe_history(status: &LogStatus, store: &Store) -> Result<HistoryResponse, StoreError> {
     let size = store.log()?.map(|log| log.size()).unwrap_or_default();
@@ -284,8 +296,11 @@ fn describe_history(status: &LogStatus, store: &Store) -> Result<HistoryResponse
         apart: status
             .apart
             .iter()
+            .chain(status.other_networks.iter().map(|other| &other.founding))
             .map(|founding| founding.id.to_string())
             .collect(),
+        ancestor: status.founding.map(|log| log.ancestor().to_string()),
+        other_networks: status.other_networks.iter().map(describe_network).collect(),
         forks: status.forks.iter().map(describe_fork).collect(),
         set_aside: store
             .logs_set_aside()?

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use gossip_cdn_protocol::model::encryption::FolderKeys;
-use gossip_cdn_protocol::{ContentHash, Member};
+use gossip_cdn_protocol::{ContentHash, Member, NodeId};
 use redb::{Durability, Error, ReadableDatabase as _, WriteTransaction};
 use tokio::sync::mpsc;
 
@@ -295,9 +295,10 @@ impl Restoration {
         &self.store
     }
 
-    /// Gives the folder its new key, and opens the store again. Unless `keeps_log`, it also deletes
-    /// the log, so that the node is like one that has never belonged to a log.
-    pub fn finish(self, keeps_log: bool) -> Result<Store, OpenError> {
+    /// Gives the folder its new key, notes that its data had `old_id`, and opens the store again.
+    /// Unless `keeps_log`, it also deletes the log, so that the node is like one that has never
+    /// belonged to a log.
+    pub fn finish(self, old_id: NodeId, keeps_log: bool) -> Result<Store, OpenError> {
         let Self {
             store,
             mut committer,
@@ -310,12 +311,18 @@ impl Restoration {
 
         in_database(&dir, || {
             committer.checkpoint_all()?;
+            let earlier: Option<Vec<NodeId>> = store.shared.view()?.meta(tables::FORMER_IDS)?;
+            let mut former_ids = earlier.unwrap_or_default();
+            former_ids.push(old_id);
+            let former_ids = tables::to_json(&[], &former_ids)?;
+
             let transaction = store.shared.database.begin_write()?;
             {
                 let mut meta = transaction.open_table(tables::META.definition)?;
                 let stored = secrets::encode(&options.folder_keys, tables::SECRET, &fresh_key);
                 meta.insert(tables::SECRET, stored.as_slice())?;
                 meta.remove(tables::INCARNATION)?;
+                meta.insert(tables::FORMER_IDS, former_ids.as_slice())?;
             }
             if let Some(member) = predecessor {
                 let row = tables::to_json(&[], &member)?;

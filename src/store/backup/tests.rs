@@ -29,7 +29,13 @@ fn restored(
         is_local,
     )
     .unwrap();
-    (restoration.finish(true).unwrap(), imported, dir)
+    (
+        restoration
+            .finish(gossip_cdn_protocol::model::fixture::node(1), true)
+            .unwrap(),
+        imported,
+        dir,
+    )
 }
 
 fn dump_of(snapshot: &Snapshot) -> Vec<u8> {

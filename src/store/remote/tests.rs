@@ -236,7 +236,7 @@ async fn a_restored_store_keeps_an_offloaded_block_on_its_own_disk() {
     )
     .unwrap()
     .0
-    .finish(true)
+    .finish(gossip_cdn_protocol::model::fixture::node(1), true)
     .unwrap();
     assert!(
         store.usage().remote.is_none() && bytes(&store, scene.hash) == Some(scene.bytes.clone())

@@ -30,6 +30,11 @@ impl Demo {
             .args(["demo", "--base-port", "0", "--data"])
             .arg(data)
             .args(flags);
+        Self::start_with(&mut command)
+    }
+
+    /// Starts a demo with that command, and reads the addresses that it prints.
+    pub fn start_with(command: &mut Command) -> Self {
         let mut child = command
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

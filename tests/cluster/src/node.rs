@@ -208,15 +208,33 @@ impl Node {
 
     /// Makes this node and `other` known to each other.
     pub fn introduce(&self, other: &Self) {
+        let answer = self.try_to_introduce(other);
+        assert_eq!(answer.status, 200, "{}", answer.text());
+    }
+
+    /// Asks this node to contact `other`, and returns its answer.
+    pub fn try_to_introduce(&self, other: &Self) -> Answer {
         let body = serde_json::json!({"address": other.server.url}).to_string();
-        let answer = self.ask_with(
+        self.ask_with(
             &self.admin_key(),
             "POST",
             "/-/members",
             &[("content-type", "application/json")],
             Some(body.as_bytes()),
-        );
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        )
+    }
+
+    /// The id of its open network, once it has one.
+    pub fn network(&self) -> Option<String> {
+        serde_json::from_value(self.status()["history"]["ancestor"].take()).unwrap()
+    }
+
+    /// Restarts this node with `--merge-into` and the id of the network of `other`.
+    pub fn restart_to_merge_into(&mut self, other: &Self) {
+        assert!(self.server.terminate().success());
+        let flag = format!("--merge-into={}", other.network().unwrap());
+        self.start.flags.push(flag);
+        self.restart();
     }
 
     /// `GET /-/status`.

@@ -206,14 +206,15 @@ fn three_nodes_all_refuse_writes_into_a_full_bucket() {
 #[test]
 fn a_node_that_has_not_heard_of_a_quota_cannot_reset_it() {
     let _world = virtual_time();
-    let [old, creator, remover] = [(); 3].map(|()| Node::alone());
+    let [old, mut creator, mut remover] = [(); 3].map(|()| Node::alone());
     limit(&old, "app", "max_objects=1");
     assert_eq!(
         [&creator, &remover].map(|node| node.put("/-/buckets/app", b"").status),
         [201; 2]
     );
     assert_eq!(remover.delete("/-/buckets/app").status, 204);
-    for node in [&creator, &remover] {
+    for node in [&mut creator, &mut remover] {
+        node.restart_to_merge_into(&old);
         node.introduce(&old);
     }
     eventually("the nodes agree", || {

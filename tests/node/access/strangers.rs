@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use gossip_cdn_cluster::voice::Voice;
 use gossip_cdn_cluster::{Network, Node, alive, eventually, send};
-use gossip_cdn_protocol::wire::VERSION;
+use gossip_cdn_protocol::wire::{NetworkTag, VERSION};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -15,8 +15,11 @@ use crate::virtual_time;
 static STRANGER: LazyLock<Voice> = LazyLock::new(|| Voice::new([66; 32]));
 
 fn say(node: &Node, kind: &str, body: &Value) -> u16 {
+    // Anybody can read which network an open node belongs to.
+    let tag = node.network().map(|id| NetworkTag::of(id.parse().unwrap()));
     let message =
-        json!({"v": VERSION, "c": "gossip-cdn", "n": STRANGER.id, "i": 1, "b": body}).to_string();
+        json!({"v": VERSION, "c": "gossip-cdn", "w": tag, "n": STRANGER.id, "i": 1, "b": body})
+            .to_string();
     send(
         "POST",
         &format!("{}/gossip/{kind}", STRANGER.to(node)),

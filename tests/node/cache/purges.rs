@@ -195,6 +195,9 @@ fn a_site_serves_nothing_that_was_cached_for_a_removed_one_even_at_a_node_that_w
     let (origin, version) = Origin::with_versions();
     let mut nodes = origin.network();
     assert_eq!(versions(&nodes), "0000");
+    eventually("all nodes vote", || {
+        nodes.iter().all(|node| node.voters().len() == 3)
+    });
     nodes[2].server.kill();
     eventually("the node counts as dead", || {
         nodes[..2].iter().all(|node| {

@@ -162,7 +162,7 @@ fn a_node_adopts_the_history_of_another_one() {
     run(at(&other), &["say", "of the other", "--wait"]).expect(0);
     run(at(&one), &["adopt-history", UNKNOWN]).expect(3);
     run(at(&one), &["adopt-history", "nonsense"]).expect(2);
-    one.introduce(&other);
+    one.try_to_introduce(&other).problem(409);
     let history = |node: &Node| {
         node.status()["epoch"]["history"]
             .as_str()

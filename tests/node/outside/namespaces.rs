@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use gossip_cdn_cluster::demo::Demo;
 use gossip_cdn_cluster::{Server, eventually, isolate, node_binary, noise, refusal};
 
 use crate::access::closed::invitation_in;
@@ -129,6 +130,63 @@ fn a_node_that_joins_another_machine_is_reachable_without_listen_and_refuses_loo
         joined.terminate();
         eventually("it has left", || has_state("left"));
     }
+}
+
+#[test]
+fn a_node_with_files_stays_out_of_a_demo_and_a_new_one_joins_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    // This node has a bucket, and runs before the demo does.
+    let early = on_new_machine(
+        "true",
+        &["--listen", "127.0.0.1:7711", "--data", &path("early")],
+    );
+    let curl = |port: u16, path: &str, flags: &[&str]| {
+        let mut command = Command::new("nsenter");
+        command.args(["--net", "--target", &early.pid().to_string(), "curl", "-sf"]);
+        let output = command
+            .args(flags)
+            .arg(format!("http://127.0.0.1:{port}{path}"))
+            .output();
+        let output = output.unwrap();
+        output
+            .status
+            .success()
+            .then(|| String::from_utf8(output.stdout).unwrap())
+    };
+    let put = |port: u16, path: &str| curl(port, path, &["-X", "PUT", "-d", "own"]).is_some();
+    let status = |port: u16| -> serde_json::Value {
+        serde_json::from_str(&curl(port, "/-/status", &[]).unwrap_or("null".into())).unwrap()
+    };
+    let start = |port: u16, flags: &[&str]| {
+        let [listen, data] = [format!("127.0.0.1:{port}"), path(&port.to_string())];
+        let arguments = [
+            "node", "--log", "warn", "--listen", &listen, "--data", &data,
+        ];
+        Server::start(beside(&early, &arguments).args(flags))
+    };
+    eventually("it has a bucket", || put(7711, "/app/file"));
+    // This one has only a blob, and so no history.
+    let mut late = start(7712, &["--no-bootstrap"]);
+    assert!(put(7712, "/blob"));
+    late.terminate();
+
+    let mut command = beside(&early, &["demo", "--data", &path("demo")]);
+    let demo = Demo::start_with(&mut command);
+    eventually("the demo runs", || status(7701)["live_members"] == 3);
+    let _others = [start(7712, &[]), start(7713, &[])];
+    eventually("the new node has joined", || {
+        status(7701)["live_members"] == 4
+    });
+    for port in [7711, 7712] {
+        eventually("it has called the bootstrap node again", || {
+            status(port)["uptime"].as_u64() > Some(12)
+        });
+        assert_eq!(status(port)["live_members"], 1);
+    }
+
+    drop(demo);
+    assert!(put(7711, "/app/later") && put(7712, "/app/later"));
 }
 
 #[test]

@@ -99,6 +99,12 @@ impl FakePeer {
 
     /// Introduces itself to a node.
     pub fn meet(&self, node: &Node) {
+        // Like release 0.1.0, it does not name its network. So it first shows that it has no log.
+        let digest = json!({"r": format!("{}.0", "0".repeat(32)), "m": 0, "o": true});
+        assert_eq!(
+            self.post(node, "exchange", &self.envelope(digest)).status,
+            200
+        );
         let answer = self.post(
             node,
             "members",

@@ -123,6 +123,35 @@ fn another_cluster_on_the_same_segment_is_not_met() {
 }
 
 #[test]
+fn two_networks_on_one_segment_stay_apart_and_a_newcomer_joins_one() {
+    let segment = segment();
+    let nodes = [(); 2].map(|()| {
+        let mut node = Node::start(&["--no-bootstrap", "--cluster", "lan"]);
+        assert_eq!(node.put("/app/owner", node.id().as_bytes()).status, 201);
+        node.server.terminate();
+        node.restart_with(&["--no-bootstrap", "--cluster", "lan", "--lan", &segment]);
+        node
+    });
+    let newcomer = node("lan", &segment);
+    for node in nodes.iter().chain([&newcomer]) {
+        eventually("it has met the other network", || {
+            node.status()["history"]["other_networks"][0].is_object()
+        });
+    }
+    for node in &nodes {
+        let has_newcomer = newcomer.network() == node.network();
+        eventually("it knows its own", || {
+            alive(node) == 1 + usize::from(has_newcomer)
+        });
+        assert_eq!(node.get("/app/owner").text(), node.id());
+    }
+    assert_eq!(
+        [state(&nodes[0], &nodes[1]), state(&nodes[1], &nodes[0])],
+        ["", ""]
+    );
+}
+
+#[test]
 fn hostile_datagrams_change_nothing() {
     let segment = segment();
     let node = node("lan", &segment);

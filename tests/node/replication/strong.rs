@@ -616,12 +616,13 @@ fn only_an_empty_bucket_becomes_strong() {
 #[test]
 fn a_bucket_that_is_made_again_stays_private_and_strong_when_older_settings_arrive() {
     let _world = virtual_time();
-    let [old, new] = [(); 2].map(|()| Node::alone());
+    let [old, mut new] = [(); 2].map(|()| Node::alone());
     succeed(&old, "PUT", "/-/buckets/web?consistency=eventual", b"");
     succeed(&old, "PATCH", "/-/buckets/web?public=true", b"");
     ["PUT", "DELETE", "PUT"]
         .into_iter()
         .for_each(|method| succeed(&new, method, "/-/buckets/web", b""));
+    new.restart_to_merge_into(&old);
     new.introduce(&old);
     eventually("the nodes agree", || old.root() == new.root());
     for node in [&old, &new] {

@@ -260,20 +260,45 @@ fn any_node_of_the_owner_continues_a_backup_and_all_hear_of_it() {
 }
 
 #[test]
-fn an_open_node_that_has_lost_its_disk_removes_no_earlier_generation() {
+fn an_open_node_that_has_lost_its_disk_adds_no_generation_until_it_is_restored() {
     let _world = virtual_time();
-    let node = Node::alone();
+    let mut node = Node::alone();
     let (_folder, dir, out) = folders();
     node.put("/app/file", b"kept");
     back_up(&node, &dir, &[]).expect(0);
-    let empty = Node::alone();
+    let before = files(&dir);
+
+    node.lose_disk();
+    node.restart();
     for _ in 0..2 {
-        back_up(&empty, &dir, KEEP_ONE).expect(0);
+        let refusal = back_up(&node, &dir, KEEP_ONE).expect(2);
+        assert!(refusal.said.contains("another network"), "{}", refusal.said);
+        node.put("/app/new", b"new");
     }
-    assert_eq!(listed(&dir, &[], "generation"), [1, 3]);
-    get(&dir, &out, &["app/file", "--at=1"]).expect(0);
     let foreign = Node::start(&["--no-bootstrap", "--cluster", "another"]);
     back_up(&foreign, &dir, &[]).expect(2);
+    assert_eq!(files(&dir), before);
+
+    node.lose_disk();
+    restore(&dir, &node.data).expect(0);
+    node.restart();
+    back_up(&node, &dir, &[]).expect(0);
+    assert_eq!(listed(&dir, &[], "generation"), [1, 2]);
+    get(&dir, &out, &["app/file"]).expect(0);
+}
+
+#[test]
+fn an_open_node_that_has_lost_its_disk_continues_a_backup_once_it_has_joined_again() {
+    let _world = virtual_time();
+    let mut network = gossip_cdn_cluster::Network::voting(3);
+    let (_folder, dir, out) = folders();
+    let node = &mut network.nodes[2];
+    node.put("/app/file", b"kept");
+    back_up(node, &dir, &[]).expect(0);
+    node.lose_disk();
+    node.restart();
+    back_up(node, &dir, &[]).expect(0);
+    get(&dir, &out, &["app/file", "--at=2"]).expect(0);
 }
 
 #[test]

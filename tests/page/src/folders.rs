@@ -187,12 +187,13 @@ fn a_move_keeps_what_somebody_writes_just_before_its_deletion() {
 
 #[test]
 fn a_file_with_concurrent_versions_is_not_moved() {
-    let one = Node::alone();
+    let mut one = Node::alone();
     let two = Node::alone();
     for (node, text) in [(&one, b"one"), (&two, b"two")] {
         node.put("/-/buckets/app?consistency=eventual", b"");
         assert_eq!(node.put("/app/a.txt", text).status, 201);
     }
+    one.restart_to_merge_into(&two);
     one.introduce(&two);
     let versions = format!("/blobs/{}/versions", one.head("/app/a.txt").header("blob"));
     eventually("both versions are known", || {

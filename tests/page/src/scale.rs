@@ -31,6 +31,7 @@ fn envelope(sender: NodeId, body: Value) -> Value {
     json!(Envelope {
         version: VERSION,
         cluster: "gossip-cdn".to_owned(),
+        network: None,
         sender,
         incarnation: 1,
         body
@@ -250,6 +251,8 @@ fn join(number: u8, round: u8) -> Value {
         exchanged,
         log: None,
         may_found: false,
+        network: None,
+        is_unasked: false,
     };
     envelope(id(number), json!(join))
 }

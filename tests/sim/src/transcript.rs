@@ -251,6 +251,7 @@ impl Transcript {
                 self.node(*id),
                 self.node(founding.founder)
             ),
+            Event::OtherNetwork(other) => format!("{} is of another network", other.address),
             Event::Silent(id) => format!("no heartbeat of {}", self.node(*id)),
             Event::NotTaken(address, why) => format!("{address} refuses it: {why}"),
             Event::ForeignCaller(address) => format!("{address} calls from another network"),

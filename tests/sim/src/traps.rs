@@ -44,7 +44,11 @@ pub struct Trap {
 }
 
 /// All traps.
-pub const TRAPS: [Trap; 55] = [
+pub const TRAPS: [Trap; 56] = [
+    Trap {
+        plant: Plant::Core(Bug::NetworksMerged),
+        script: a_lone_node_meets_another_network,
+    },
     Trap {
         plant: Plant::Core(Bug::NoRefusal),
         script: tombstones::a_catch_up_is_slow,
@@ -318,6 +322,26 @@ pub fn outlast_the_tail(world: &mut World, host: usize) {
 
 fn put(world: &mut World, host: usize, key: usize, seed: u64) {
     world.write_and_wait(host, STRONG[0].put(key, seed));
+}
+
+/// A node with a bucket of its own finds three others, which have a bucket of the same name.
+fn a_lone_node_meets_another_network(world: &mut World) {
+    three_voters(world, Retention::default());
+    let cut = world.split([3]);
+    world.founds(3);
+    let lone = newcomer(world);
+    world.run_for(3 * SECOND);
+    world.write_and_wait(lone, STRONG[0].make());
+    put(world, lone, 0, 1);
+    world.mend(cut);
+    world.run_for(20 * SECOND);
+    let has_leaked = world.record(0, STRONG[0].keys[0]).winner().is_some();
+    world.require(!has_leaked, "a record has passed between two networks");
+
+    if let Some(log) = world.founding(0) {
+        world.ask(lone, Command::AdoptLog(log.id));
+    }
+    world.run_for(20 * SECOND);
 }
 
 /// Host 2 misses a write and the slots after it, and is reachable again when they are cut.

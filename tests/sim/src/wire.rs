@@ -81,6 +81,7 @@ fn survives<A, T: Clone + PartialEq + Serialize + DeserializeOwned>(
     let Envelope {
         version,
         cluster,
+        network,
         sender,
         incarnation,
         body: _,
@@ -91,6 +92,7 @@ fn survives<A, T: Clone + PartialEq + Serialize + DeserializeOwned>(
     let sent = Envelope {
         version,
         cluster: cluster.clone(),
+        network: *network,
         sender,
         incarnation,
         body: body.clone(),

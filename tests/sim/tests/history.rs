@@ -2,6 +2,7 @@
 //! copied or restored.
 
 mod leaving;
+mod networks;
 
 use std::assert_matches;
 use std::time::Duration;

@@ -322,8 +322,11 @@ fn the_checksums_of_ten_thousand_parts_reach_every_node_and_the_archive() {
 
 /// A node with a bucket and a message, and its restored copy, which is cut off and has written in a
 /// log of its own. Returns the host of the copy, and the cut.
-fn node_and_restored_copy(seed: u64) -> (World, usize, u64) {
+fn node_and_restored_copy(seed: u64, is_closed: bool) -> (World, usize, u64) {
     let mut world = World::calm(seed, false);
+    if is_closed {
+        world.close();
+    }
     world.founds(0);
     newcomer(&mut world);
     write(&mut world, 0, STRONG[0].make());
@@ -338,7 +341,7 @@ fn node_and_restored_copy(seed: u64) -> (World, usize, u64) {
 
 #[test]
 fn a_node_that_meets_its_restored_copy_can_adopt_the_log_of_the_copy() {
-    let (mut world, copy, cut) = node_and_restored_copy(1);
+    let (mut world, copy, cut) = node_and_restored_copy(1, false);
     world.mend(cut);
     world.run_for(40 * SECOND);
     let call = world
@@ -356,7 +359,7 @@ fn a_node_that_meets_its_restored_copy_can_adopt_the_log_of_the_copy() {
 #[test]
 fn a_log_that_should_yield_and_cannot_stops_and_can_be_adopted() {
     for seed in 1..=6 {
-        let (mut world, copy, cut) = node_and_restored_copy(seed);
+        let (mut world, copy, cut) = node_and_restored_copy(seed, true);
         recover(&mut world, copy);
         world.mend(cut);
         world.run_for(40 * SECOND);
@@ -392,7 +395,7 @@ fn a_node_that_wants_no_vote_keeps_it_while_the_majority_needs_it() {
 }
 
 #[test]
-fn lone_nodes_that_meet_keep_what_each_has_written() {
+fn lone_nodes_that_meet_stay_apart_until_they_are_merged_and_keep_what_each_has_written() {
     let mut world = World::calm(1, false);
     world.stand_alone();
     let cuts = [0, 1, 2].map(|host| world.split([host]));
@@ -402,6 +405,14 @@ fn lone_nodes_that_meet_keep_what_each_has_written() {
         put(&mut world, host, host, host as u64);
     }
     cuts.into_iter().for_each(|cut| world.mend(cut));
+    world.run_for(40 * SECOND);
+    assert_lists(&mut world, 0, [Some(0), None, None]);
+    assert_lists(&mut world, 2, [None, None, Some(2)]);
+    assert_eq!([0, 1, 2].map(|host| world.members(host).len()), [1; 3]);
+
+    for host in 1..3 {
+        world.ask(host, Command::AdoptLog(world.founding(0).unwrap().id));
+    }
     world.run_for(40 * SECOND);
     assert_eq!(
         (world.gap(), world.history_gap(), world.voters(0)),

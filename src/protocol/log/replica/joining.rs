@@ -260,6 +260,26 @@ impl Replica {
         out.push(Effect::Apart(from, theirs.founding));
     }
 
+    /// Returns whether the rules for two logs let this node leave its log, `ours`, for that of
+    /// `peer`.
+    pub(crate) fn yields_to(&mut self, peer: NodeId, ours: &Head, theirs: &Head) -> bool {
+        self.compare_logs(peer, ours, theirs).should_switch
+    }
+
+    /// Returns the log that this node is joining, or else the one that it belongs to.
+    pub(crate) fn destination(&self) -> Option<Founding> {
+        if !self.joining {
+            return self.founding;
+        }
+        self.persists.iter().find_map(|after| {
+            if let AfterPersist::Join(founding, _) = after {
+                Some(*founding)
+            } else {
+                None
+            }
+        })
+    }
+
     /// Decides which of two different logs prevails, and tracks which of this log's first voters
     /// have left it.
     fn compare_logs(&mut self, peer: NodeId, ours: &Head, theirs: &Head) -> LogComparison {

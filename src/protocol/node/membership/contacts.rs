@@ -51,6 +51,8 @@ impl<S: Store> Node<S> {
             exchanged: self.sync.take_exchanged(),
             log,
             may_found,
+            network: self.network_tag(),
+            is_unasked: self.networks.is_bootstrap_default,
         };
 
         let call = OwnCall(self.ids.next());
@@ -86,6 +88,7 @@ impl<S: Store> Node<S> {
         // These claims are not gossiped, because the bootstrap node tells other newcomers the same.
         let mut claims = introduction.members;
         claims.retain(|claim| claim.validate(Horizon::at(now.wall)).is_ok());
+        let claims = self.visit_unknown(now, claims, out);
         self.merge_claims(now, Informant::Unknown, claims, out);
     }
 
@@ -264,6 +267,7 @@ impl<S: Store> Node<S> {
             CallError::Incompatible(error) => error.to_string(),
             CallError::Unreachable
             | CallError::AnotherNode(_)
+            | CallError::OtherNetwork
             | CallError::Busy
             | CallError::Malformed(_) => return,
         };

@@ -37,8 +37,17 @@ impl<S: Store> Node<S> {
             self.on_unverified_heartbeat(claim, out);
             return;
         }
-        if self.membership.member(sender).is_none() && !lan.has_room() {
+        let is_unknown = self.membership.member(sender).is_none();
+        if is_unknown && !lan.has_room() {
             self.counters.heartbeats_ignored += 1;
+            return;
+        }
+        // A heartbeat does not say which network its sender belongs to.
+        if self.has_network()
+            && (is_unknown || self.networks.outsiders.contains(sender, now.instant))
+        {
+            self.counters.heartbeats_ignored += 1;
+            self.visit(now, claim.target(), None, out);
             return;
         }
 

@@ -119,6 +119,7 @@ fn be_called(node: &mut Node<MemoryStore>, number: u8, version: u32) -> Result<u
     let request = Envelope {
         version,
         cluster: "c".into(),
+        network: None,
         sender: member(number).id,
         incarnation: 1,
         body,

@@ -77,6 +77,7 @@ fn request(from: u8, body: Request) -> Input {
         Envelope {
             version: VERSION,
             cluster: "c".into(),
+            network: None,
             sender,
             incarnation: 1,
             body,
@@ -361,6 +362,7 @@ fn a_node_that_has_been_among_others_for_a_while_keeps_its_key_though_it_is_slan
         let answer = Envelope {
             version: VERSION,
             cluster: "c".into(),
+            network: None,
             sender,
             incarnation: 1,
             body,

@@ -110,6 +110,7 @@ fn a_newcomer_heard_by_a_lonely_node_is_exchanged_with_at_once_and_kept_when_it_
     let answer = Envelope {
         version: VERSION,
         cluster: "c".into(),
+        network: None,
         sender,
         incarnation: 1,
         body,

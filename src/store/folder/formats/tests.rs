@@ -248,7 +248,7 @@ fn restore(later_steps: &'static [Step], dump: &[u8], dir: &TempDir) -> Result<S
         let keys = [9; 32].into();
         let (restoration, _imported) =
             Restoration::of_dump(&data, &[], CLUSTER, keys, dump, &source, false)?;
-        restoration.finish(true)
+        restoration.finish(gossip_cdn_protocol::model::fixture::node(1), true)
     })
 }
 

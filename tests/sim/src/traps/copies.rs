@@ -14,7 +14,7 @@ pub fn two_replicas(world: &mut World) {
     three_voters(world, Retention::default());
     world.set_copies(0, 2, 3600);
     world.run_for(5 * SECOND);
-    world.drain(1, true);
+    world.give(1, 0);
     world.run_for(5 * SECOND);
 }
 

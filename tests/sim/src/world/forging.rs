@@ -286,6 +286,7 @@ impl World {
         let request = Envelope {
             version: VERSION,
             cluster: CLUSTER.into(),
+            network: None,
             sender,
             incarnation: 1,
             body,

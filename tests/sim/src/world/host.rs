@@ -335,6 +335,7 @@ impl World {
             bootstraps,
             heartbeats: false,
             standalone: self.is_standalone,
+            merge_into: None,
             found,
             voters,
             votes: host.votes,

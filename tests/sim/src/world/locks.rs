@@ -120,9 +120,13 @@ impl World {
                 contender.phase = Phase::Idle;
                 self.write(host, ClientRequest::make_bucket());
             }
+            // A repeated request would get the same answer, even if there is room by then.
             Ok(_)
             | Err(WriteError::Rejected(
-                Rejection::Unexpected(_) | Rejection::Deleted(_) | Rejection::Unknown,
+                Rejection::Unexpected(_)
+                | Rejection::Deleted(_)
+                | Rejection::Unknown
+                | Rejection::NoRoom,
             )) => contender.phase = Phase::Idle,
             Err(_) => {}
         }

@@ -112,6 +112,7 @@ impl World {
             ))),
             Noted::LogJoined(_)
             | Noted::LogsApart(..)
+            | Noted::OtherNetwork(_)
             | Noted::Conflict(_)
             | Noted::Misbehaved(..)
             | Noted::NoHolder(_)

@@ -339,6 +339,7 @@ impl World {
             {
                 Err(CallError::Refused(refusal.to_string()))
             }
+            Err(Refusal::OtherNetwork) => Err(CallError::OtherNetwork),
             // In a closed network, news of a member may come after the member itself.
             Err(refusal @ Refusal::NotAdmitted(_)) => Err(CallError::Refused(refusal.to_string())),
             Err(refusal) if open.is_hostile => Err(CallError::Refused(refusal.to_string())),
