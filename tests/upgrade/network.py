@@ -1,7 +1,11 @@
 """Usage: network.py OLD NEW
 
-Upgrades three nodes one by one under load, as docs/upgrading.md describes. The first is also rolled back, unless its
-folder was converted, and a fourth node joins with the new binary and an invitation from the old one.
+Upgrades three nodes one by one under load, as docs/upgrading.md describes: first a locked network, and then an open one
+with its bootstrap node. The first node is also rolled back, unless its folder was converted. Halfway, a node joins with
+the new binary. In the open network, one with the old binary joins too.
+
+The upgraded open network then meets another one that has the old binary and files of the same names, first at its own
+bootstrap node and then at the other's. Nothing may pass between them.
 
 After each step, every node must acknowledge every kind of write, and show every write that any node has acknowledged
 since the step before. At the end, every node must show all writes.
@@ -15,13 +19,17 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
+import harness
+from fixture import OPEN_KEY, OPEN_SECRET
 from folder import folder_format
 from harness import wait_until
-from nodes import Node, send
-from writes import FAILURES, KINDS, command, create_buckets, lost
+from nodes import FOLDER, Node, client, send
+from writes import FAILURES, KINDS, command, create_buckets, lost, native_strong, put
 
 # How many writes of each kind each node must acknowledge after each step.
 WRITES_PER_STEP = 3
+# For how many seconds two networks stay in contact: two registrations at a bootstrap node, and many exchanges.
+CONTACT = 12
 
 
 class Load:
@@ -55,16 +63,25 @@ class Load:
 
 
 class Network:
-    def __init__(self, binary):
-        Node.binary = binary
-        self.nodes, self.lost, self.verified = [Node()], set(), 0
-        self.nodes += [Node("--join", self.invitation()) for _ in range(2)]
+    """Three nodes and their load. A subclass starts the nodes, and says what happens halfway and at the end."""
+
+    def __init__(self, nodes):
+        self.nodes, self.lost, self.verified = nodes, set(), 0
         wait_until("all nodes vote", lambda: all(len(node.status()["epoch"]["voters"]) == 3 for node in self.nodes))
         create_buckets(self.nodes[0])
         self.load = Load(self.nodes)
 
-    def invitation(self):
-        return self.nodes[0].ask("POST", "/-/invitations")["invitation"]
+    def upgrade(self, old, new):
+        self.check("before the upgrade")
+        format_before = folder_format(self.nodes[2])
+        self.replace(2, new, "upgraded")
+        if folder_format(self.nodes[2]) == format_before:
+            self.replace(2, old, "rolled back")
+            self.replace(2, new, "upgraded again")
+        self.replace(1, new, "upgraded")
+        self.grow(old, new)
+        print(command(self.nodes[0], "members").stdout, end="")
+        self.replace(0, new, "upgraded")
 
     def put_into_service(self, node, step):
         wait_until("the node is ready", lambda: send("GET", node.url + "/readyz?strong").status == 200)
@@ -82,10 +99,9 @@ class Network:
         node.start()
         self.put_into_service(node, f"node {index + 1} {step}")
 
-    def add(self, binary):
-        Node.binary = binary
-        self.nodes.append(Node("--join", self.invitation(), "--no-vote"))
-        self.put_into_service(self.nodes[-1], f"node {len(self.nodes)} joined")
+    def add(self, node, release):
+        self.nodes.append(node)
+        self.put_into_service(node, f"node {len(self.nodes)} joined with the {release} binary")
 
     def protocols(self):
         return [node.status()["protocol"] for node in self.nodes]
@@ -113,26 +129,119 @@ class Network:
         self.verified = first + len(expected)
 
 
-def upgrade(network, old, new):
-    network.check("before the upgrade")
-    format_before = folder_format(network.nodes[2])
-    network.replace(2, new, "upgraded")
-    if folder_format(network.nodes[2]) == format_before:
-        network.replace(2, old, "rolled back")
-        network.replace(2, new, "upgraded again")
-    network.replace(1, new, "upgraded")
-    network.add(new)
-    print(command(network.nodes[0], "members").stdout, end="")
-    network.replace(0, new, "upgraded")
+class LockedNetwork(Network):
+    def __init__(self, binary):
+        Node.binary = binary
+        founder = Node()
+        super().__init__([founder, *(Node("--join", invitation(founder)) for _ in range(2))])
+
+    def grow(self, old, new):
+        Node.binary = new
+        self.add(Node("--join", invitation(self.nodes[0]), "--no-vote"), "new")
+
+    def kill(self):
+        for node in self.nodes:
+            node.kill()
 
 
-def main(old, new):
-    network = Network(old)
+class OpenNetwork(Network):
+    def __init__(self, binary):
+        self.bootstrap, nodes = start_open_network(binary, "open", 3)
+        super().__init__(nodes)
+
+    def upgrade(self, old, new):
+        super().upgrade(old, new)
+        self.replace(4, new, "upgraded")
+        self.meet_other_network(old)
+
+    def grow(self, old, new):
+        """Adds a node of each release, while the bootstrap node has the other."""
+        self.add(self.start_node(new), "new")
+        self.bootstrap.stop(signal.SIGTERM)
+        self.bootstrap.binary = new
+        self.bootstrap.start()
+        self.check("the bootstrap node upgraded")
+        self.add(self.start_node(old), "old")
+
+    def start_node(self, binary):
+        data = self.bootstrap.data.with_name(f"node-{len(self.nodes) + 1}")
+        node = harness.Node(binary, data, "--bootstrap", self.bootstrap.url, log=data.with_suffix(".log")).start()
+        node.s3 = client(node.url, OPEN_KEY, OPEN_SECRET)
+        return node
+
+    def meet_other_network(self, old):
+        other_bootstrap, [stranger] = start_open_network(old, "other", 1)
+        wait_until("the stranger is ready", lambda: send("GET", stranger.url + "/readyz?strong").status == 200)
+        create_buckets(stranger)
+        # The stranger's writes are the later ones, so they would win in a merge.
+        ours = [native_strong(self.nodes[0]) for _ in range(3)]
+        overwritten, deleted, only_ours = (path for path, _ in ours)
+        theirs = [put(stranger, overwritten), (deleted, None), (only_ours, None), native_strong(stranger)]
+        put(stranger, deleted)
+        stranger.request("DELETE", deleted)
+        self.load.acknowledged += ours
+        only_theirs = theirs[-1][0]
+
+        def check_apart(step, root, witnesses):
+            wait_until("the networks have met", lambda: any(map(has_met_other_network, witnesses)), pause=0.1)
+            time.sleep(CONTACT)
+            self.check(step)
+            for node in self.nodes:
+                assert not lost(node, [*ours, (only_theirs, None)])
+                assert stranger.url not in [member["address"] for member in node.ask("GET", "/-/members")["members"]]
+            assert stranger.status()["root"] == root
+            theirs.append(native_strong(stranger))
+            assert not lost(stranger, theirs)
+
+        root = stranger.status()["root"]
+        restart_with_bootstrap(stranger, self.bootstrap)
+        check_apart("an old node of another network at the bootstrap node", root, self.nodes)
+        restart_with_bootstrap(stranger, other_bootstrap)
+
+        root = stranger.status()["root"]
+        stray = self.nodes[0]
+        self.load.nodes = self.nodes[1:]
+        restart_with_bootstrap(stray, other_bootstrap)
+        self.put_into_service(stray, "node 1 restarted")
+        check_apart("node 1 at the old bootstrap node of another network", root, [stray])
+        stranger.kill()
+        other_bootstrap.kill()
+
+    def kill(self):
+        for server in [*self.nodes, self.bootstrap]:
+            server.kill()
+
+
+def invitation(node):
+    return node.ask("POST", "/-/invitations")["invitation"]
+
+
+def start_open_network(binary, name, count):
+    """Returns a bootstrap node, and its nodes with their S3 clients."""
+    (FOLDER / name).mkdir()
+    bootstrap, nodes = harness.start_open_network(binary, FOLDER / name, count)
+    for node in nodes:
+        node.s3 = client(node.url, OPEN_KEY, OPEN_SECRET)
+    return bootstrap, nodes
+
+
+def restart_with_bootstrap(node, bootstrap):
+    node.stop(signal.SIGTERM)
+    node.flags = ["--bootstrap", bootstrap.url]
+    node.start()
+
+
+def has_met_other_network(node):
+    return node.status()["history"]["other_networks"]
+
+
+def run(network, old, new):
+    """Upgrades a network under load, prints its figures, and returns whether it has lost nothing."""
     load, before = network.load, network.protocols()[0]
     with ThreadPoolExecutor(len(KINDS)) as pool:
         clients = [pool.submit(load.run, kind) for kind in KINDS]
         try:
-            upgrade(network, old, new)
+            network.upgrade(old, new)
         finally:
             load.is_over.set()
     for each in clients:
@@ -141,7 +250,16 @@ def main(old, new):
     print({kind.__name__: sum(load.counts[node, kind] for node in network.nodes) for kind in KINDS})
     print(f"The protocol went from version {before} to {network.protocols()[0]}. The slowest write took {load.slowest:.1f} s.")
     print(f"{len(network.lost)} of {network.verified} acknowledged writes were lost; {len(load.failures)} others failed.")
-    return 1 if network.lost else 0
+    network.kill()
+    return not network.lost
+
+
+def main(old, new):
+    print("A locked network:")
+    is_locked_whole = run(LockedNetwork(old), old, new)
+    print("An open network:")
+    is_open_whole = run(OpenNetwork(old), old, new)
+    return 0 if is_locked_whole and is_open_whole else 1
 
 
 if __name__ == "__main__":

@@ -9,8 +9,6 @@ import uuid
 from botocore.exceptions import BotoCoreError, ClientError
 from nodes import KEY, SECRET, send
 
-AUTHORIZED = {"Authorization": f"Bearer {KEY}:{SECRET}"}
-
 
 class Refused(Exception):
     """The native API has answered with an error."""
@@ -20,9 +18,15 @@ class Refused(Exception):
 FAILURES = Refused, BotoCoreError, ClientError, OSError, http.client.HTTPException
 
 
+def authorization(node):
+    """The headers of a request to the native API. An open node needs none."""
+    return {"Authorization": f"Bearer {KEY}:{SECRET}"} if node.admin_key() else {}
+
+
 def command(node, *arguments):
     """Runs the node's own command line against it."""
-    return node.command(*arguments, GOSSIP_CDN_KEY=f"{KEY}:{SECRET}")
+    variables = {"GOSSIP_CDN_KEY": f"{KEY}:{SECRET}"} if node.admin_key() else {}
+    return node.command(*arguments, **variables)
 
 
 def content():
@@ -32,7 +36,7 @@ def content():
 
 def put(node, path, headers=()):
     body = content()
-    answer = send("PUT", node.url + path, body, AUTHORIZED | dict(headers))
+    answer = send("PUT", node.url + path, body, authorization(node) | dict(headers))
     if answer.status not in [200, 201]:
         raise Refused(answer.status, answer.data)
     return path, body
@@ -93,7 +97,7 @@ def lost(node, expected):
     for path, body in expected:
         deadline = time.monotonic() + (0 if missing else 60)
         while True:
-            answer = send("GET", node.url + path, None, AUTHORIZED)
+            answer = send("GET", node.url + path, None, authorization(node))
             if answer.status in [404, 410] if body is None else (answer.status, answer.data) == (200, body):
                 break
             if path.startswith("/strong/") and answer.status < 500 or time.monotonic() > deadline:

@@ -1,4 +1,5 @@
-//! What a feature can do. `objects.rs`, `network.rs` and `maintenance.rs` add further methods.
+//! What a feature can do. `objects.rs`, `network.rs`, `bootstrap.rs` and `maintenance.rs` add
+//! further methods.
 
 use std::fmt::Debug;
 use std::ops::RangeInclusive;

@@ -12,7 +12,7 @@
 //! | `actor` | What a feature can do: draw numbers, wait, send requests, run commands, and judge answers. |
 //! | `model` | Which answers are allowed. It shares no code with the node. |
 //! | `objects` | The buckets and keys that all features share. |
-//! | `network`, `maintenance` | The nodes, and when it is safe to destroy some of their data. |
+//! | `network`, `bootstrap`, `maintenance` | The nodes, and when it is safe to destroy some of their data. |
 //! | `history`, `coverage` | What has happened in one seed, and which features have met in many. |
 //!
 //! The same seed gives the same history. So all randomness comes from the seed, and nothing depends
@@ -20,6 +20,7 @@
 
 mod actor;
 mod body;
+mod bootstrap;
 mod clients;
 mod coverage;
 mod exclusive;

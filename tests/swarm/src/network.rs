@@ -11,6 +11,7 @@ use gossip_cdn_world::{Launch, Machine, Process, Signal};
 use serde_json::Value;
 
 use crate::actor::Actor;
+use crate::bootstrap::Bootstrap;
 use crate::exclusive::Exclusive;
 use crate::model::{NodeId, Outage, Time};
 use crate::request::{Request, Sender};
@@ -172,36 +173,26 @@ impl Actor {
 
 /// Starting and stopping nodes.
 impl Actor {
-    /// Starts the founder's nodes. An open network also gets a bootstrap node, which runs until the
-    /// result is dropped.
-    pub(crate) fn start_network(&mut self) -> Option<Process> {
+    /// Starts the founder's nodes. An open network also gets a bootstrap node.
+    pub(crate) fn start_network(&mut self) {
         let shape = self.swarm.shape.clone();
         let mut peers = Peers::of(shape.nodes);
         let addresses = peers.addresses.clone();
         if shape.has_names {
             peers.addresses = Vec::from_iter(addresses.iter().map(|address| by_name(address)));
         }
-        let mut bootstrap = None;
         let mut settings = peers.variables();
         if !shape.is_closed {
-            let address = free_address();
-            let data = self.swarm.new_folder("bootstrap");
-            let line = format!("bootstrap --listen {address} --data {}", data.display());
-            let launch = Launch {
-                arguments: line.split(' ').map(Into::into).collect(),
-                ..Launch::default()
-            };
-            let process = Process::start(&Machine::new("bootstrap"), launch);
-            process.first_line();
-            bootstrap = Some(process);
-            settings = vec![("GOSSIP_CDN_BOOTSTRAP".into(), format!("http://{address}"))];
+            let bootstrap = Bootstrap::start(&self.swarm, free_address());
+            settings = vec![("GOSSIP_CDN_BOOTSTRAP".into(), bootstrap.url())];
+            self.swarm.bootstrap.set(Some(bootstrap));
         } else if shape.nodes == 1 {
             // A node whose only peer is itself waits for others.
             settings.retain(|(name, _)| name != "GOSSIP_CDN_PEERS");
         }
         self.swarm.settings.set(settings);
 
-        let copies = shape.copies.map_or("all".to_owned(), |n| n.to_string());
+        let copies = shape.copies_text();
         for (index, address) in addresses.iter().enumerate() {
             let node = self.new_node(address, false);
             let mut flags = format!("--copies {copies} {}", self.draw_disks(&node));
@@ -210,7 +201,6 @@ impl Actor {
             }
             self.add_node(&node, &flags, &[]);
         }
-        bootstrap
     }
 
     /// Prepares a machine and a folder for a node.
@@ -322,6 +312,16 @@ impl Actor {
         if process.try_wait().is_none() {
             self.fail(&node.to_string(), "it does not stop within a minute");
         }
+    }
+
+    /// Stops a node cleanly, and starts it at once with these flags.
+    pub(crate) fn restart(&mut self, node: &Node, flags: &str) {
+        let _outage = self.outage(node, Outage::Away);
+        if node.has_crashed() {
+            self.fail(&node.to_string(), "it has ended by itself");
+        }
+        self.stop(node);
+        self.launch(node, flags, &[]);
     }
 
     /// Waits until `process` has ended or `is_done`, for at most [`START_OR_STOP`].

@@ -45,6 +45,11 @@ impl Shape {
         shape
     }
 
+    /// Returns the number of copies, as `--copies` takes it.
+    pub(crate) fn copies_text(&self) -> String {
+        self.copies.map_or("all".to_owned(), |n| n.to_string())
+    }
+
     /// Returns the erasure codes that these nodes can hold.
     pub(crate) fn possible_codes(&self) -> Vec<String> {
         let mut codes = Vec::new();
@@ -100,7 +105,7 @@ impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let shape = &self.shape;
         let access = if shape.is_closed { "closed" } else { "open" };
-        let copies = shape.copies.map_or("all".to_owned(), |n| n.to_string());
+        let copies = shape.copies_text();
         let code = shape.code.as_deref().unwrap_or("off");
         let disks = if shape.has_disks { " disks" } else { "" };
         let names = if shape.has_names { " names" } else { "" };

@@ -71,7 +71,7 @@ fn run_phases(plan: &Plan, swarm: &Arc<Swarm>) {
     }
 
     let mut actor = Actor::new(swarm, "set-up");
-    let _bootstrap = actor.start_network();
+    actor.start_network();
     set_up(&mut actor, &chosen);
     if !swarm.has_failed() {
         take_all_steps(swarm, &chosen);

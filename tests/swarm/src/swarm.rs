@@ -8,6 +8,7 @@ use gossip_cdn_world::time::Instant;
 use rand::rngs::ChaCha8Rng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::bootstrap::Bootstrap;
 use crate::exclusive::Exclusive;
 use crate::history::{History, Line, Violation};
 use crate::maintenance::Schedule;
@@ -23,6 +24,8 @@ pub(crate) struct Swarm {
     pub(crate) root: PathBuf,
     /// The variables with which the founder's nodes find each other.
     pub(crate) settings: Exclusive<Vec<(String, String)>>,
+    /// The bootstrap node, while the network is open and it runs.
+    pub(crate) bootstrap: Exclusive<Option<Bootstrap>>,
     /// The nodes that have not been destroyed, whether or not they run.
     pub(crate) nodes: Exclusive<Vec<Arc<Node>>>,
     pub(crate) buckets: Exclusive<Vec<Arc<Bucket>>>,
@@ -58,6 +61,7 @@ impl Swarm {
             shape: plan.shape.clone(),
             root,
             settings: Exclusive::default(),
+            bootstrap: Exclusive::default(),
             nodes: Exclusive::default(),
             buckets: Exclusive::default(),
             timeline: Exclusive::default(),

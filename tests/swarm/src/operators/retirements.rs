@@ -9,6 +9,9 @@ use crate::features::Feature;
 use crate::maintenance::Clients;
 use crate::plan::Shape;
 
+/// With more nodes, the new ones would get no majority of the seven votes.
+const MAX_NODES: usize = 3;
+
 #[derive(Default)]
 pub(crate) struct Retirements {
     /// It happens once in a run, because the clients wait meanwhile.
@@ -17,12 +20,11 @@ pub(crate) struct Retirements {
 
 impl Feature for Retirements {
     fn fits(&self, shape: &Shape) -> bool {
-        // With more nodes, the newcomers would get no majority of the seven votes.
-        shape.nodes <= 3 && shape.copies.is_some_and(|copies| copies <= shape.nodes)
+        shape.nodes <= MAX_NODES && shape.copies.is_some_and(|copies| copies <= shape.nodes)
     }
 
     fn step(&self, actor: &mut Actor) {
-        if self.is_done.get() {
+        if self.is_done.get() || actor.own_nodes().len() > MAX_NODES {
             return;
         }
         // A drain does not move the trash, so clients must not fill that of the newcomers.
