@@ -21,7 +21,11 @@ async fn the_files_of_an_unmounted_disk_are_missing_until_it_returns_and_nothing
         machine.store().usage().damaged == 2
     })
     .await;
-    assert_eq!(machine.states()[0], DiskState::Offline);
+    // A check of the files may come before the next probe of the disk.
+    eventually("it is offline", || {
+        machine.states()[0] == DiskState::Offline
+    })
+    .await;
     assert!(
         kept.iter().all(|bytes| machine.has(bytes)) && machine.has(&later) && !machine.has(lost[0])
     );
