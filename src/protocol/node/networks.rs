@@ -175,6 +175,14 @@ impl<S: Store> Node<S> {
             self.networks.accept_untagged(request.sender);
             return Ok(());
         }
+        // It takes this refusal for silence, and so stops waiting for copies from this node.
+        if self
+            .networks
+            .outsiders
+            .contains(request.sender, now.instant)
+        {
+            return Err(Refusal::OtherNetwork);
+        }
         if let Request::Members(list) = &request.body
             && let Some(claim) = list.members.iter().find(|claim| claim.id == request.sender)
         {
