@@ -1,5 +1,5 @@
 //! Changes what a data folder says about access keys and links, at the start at which its node gets
-//! a new secret or a new invitation (proposal 0058).
+//! a new secret or a new invitation (proposal 0023).
 //!
 //! The change is a part of the commit that stores the new credentials, so it happens exactly once.
 

@@ -1,5 +1,5 @@
 //! What the ledger remembers of earlier secrets, so that access keys and shared links outlast a
-//! routine change of the secret (proposal 0058).
+//! routine change of the secret (proposal 0023).
 //!
 //! 1. A *kept generation* is valid for as long as the generation that has succeeded it. So it ends
 //!    with the next expulsion, and with the next change of the secret that is not routine.
