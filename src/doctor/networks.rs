@@ -6,8 +6,24 @@ use gossip_cdn_schema::status::HistoryResponse;
 
 use super::Finding;
 
-/// Returns a fault for each other network. The remedy is the same at the nodes of both networks.
+/// Returns a fault for a merge that has not happened, and one for each other network.
 pub(super) fn check(history: &HistoryResponse) -> Vec<Finding> {
+    let pending = history.pending_merge.as_deref().map(pending_merge);
+    pending.into_iter().chain(others(history)).collect()
+}
+
+fn pending_merge(id: &str) -> Finding {
+    Finding::fault(
+        "network",
+        format!("this node has `--merge-into {id}`, but has not joined that network"),
+        "give it the --bootstrap of that network, or run `gossip-cdn member introduce URL` with \
+         one of its nodes. Remove the flag if the id is wrong, or if this node has left that \
+         network before",
+    )
+}
+
+/// The remedy is the same at the nodes of both networks.
+fn others(history: &HistoryResponse) -> Vec<Finding> {
     let Some(ours) = &history.ancestor else {
         return Vec::new();
     };
@@ -28,7 +44,7 @@ pub(super) fn check(history: &HistoryResponse) -> Vec<Finding> {
         let remedy = format!(
             "if they are meant to be separate, give each its own --bootstrap or --lan address. To \
              merge their files for good, restart each node of the network {smaller} with \
-             `--merge-into {larger}`"
+             `--merge-into {larger}`, and with the --bootstrap of that other network"
         );
         findings.push(Finding::fault("network", detail, remedy));
     }

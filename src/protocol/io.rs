@@ -30,7 +30,7 @@ use crate::model::admission::{Expulsion, NotAdmitted};
 use crate::model::blocks::Block;
 use crate::model::error::StoreError;
 use crate::model::grant::ledger::{Ledger, LedgerChange, LedgerError};
-use crate::model::ids::{BlobId, ContentHash, NodeId};
+use crate::model::ids::{BlobId, ContentHash, NetworkId, NodeId};
 use crate::model::item::sketch::Cell;
 use crate::model::item::{RecordKey, StateHash};
 use crate::model::layout::code::{Piece, Shard};
@@ -615,6 +615,8 @@ pub struct LogStatus {
     pub apart: Vec<Founding>,
     /// The other open networks that this node has met lately, each once.
     pub other_networks: Vec<OtherNetwork>,
+    /// The network that this node is to merge into, until it has joined it.
+    pub pending_merge: Option<NetworkId>,
     /// Live nodes of this log that have another batch in a slot.
     pub forks: Vec<Fork>,
     /// The voters.

@@ -351,6 +351,9 @@ pub struct HistoryResponse {
     /// The other open networks that this node has met in the last two minutes.
     #[serde(default)]
     pub other_networks: Vec<OtherNetworkResponse>,
+    /// The network that `--merge-into` names, until this node has joined it.
+    #[serde(default)]
+    pub pending_merge: Option<String>,
     /// The ids of the message histories that this node has left and archived.
     pub set_aside: Vec<String>,
     /// Up to 16 live members whose message log conflicts with this node's log. This is empty unless

@@ -711,6 +711,7 @@ impl<S: Store> Node<S> {
             founding: log.founding(),
             apart: self.log_clients.other_logs.reported(now.instant),
             other_networks: self.other_networks(now.instant),
+            pending_merge: self.pending_merge(),
             forks: log.forks(&self.membership),
             epoch: log.epoch().clone(),
             leader: log.leader(),

@@ -7,7 +7,8 @@
 //! 1. A node serves no other request with another tag, and drops the answers to calls that it has
 //!    made under another tag. So nothing passes between two networks, not even through a node that
 //!    belongs to neither.
-//! 2. A node without a log joins the first network that it meets, and brings its records.
+//! 2. A node without a log joins the first network that it meets, and brings its records. One that
+//!    is to merge into a network joins no other.
 //! 3. A node with a log changes its network only as [`Node::should_join`] says.
 //! 4. A node with a log visits an unknown node that a bootstrap node or a heartbeat names, and
 //!    lists it only afterwards. So the member lists of two networks do not mix either.
@@ -419,15 +420,13 @@ impl<S: Store> Node<S> {
             return;
         }
         let founding = host.head.founding;
-        let Some(ours) = self.log.head() else {
-            return self.join_log(now, founding, out);
-        };
-        if self.should_join(&ours, &host) {
+        if self.should_join(&host) {
             return self.join_log(now, founding, out);
         }
 
         let nodes = self.node_count();
-        let has_smaller_id = founding.ancestor() < ours.founding.ancestor();
+        let ours = self.log.founding();
+        let has_smaller_id = ours.is_none_or(|ours| founding.ancestor() < ours.ancestor());
         let network = OtherNetwork {
             founding,
             address: host.address,
@@ -443,16 +442,20 @@ impl<S: Store> Node<S> {
         }
     }
 
-    /// Returns whether this node, whose log is `ours`, leaves its network for that of `host`.
-    fn should_join(&mut self, ours: &Head, host: &Host) -> bool {
+    /// Returns whether this node leaves its network, if it has one, for that of `host`.
+    fn should_join(&mut self, host: &Host) -> bool {
         let theirs = &host.head;
         // It would reuse the ids of the messages that it has sent there.
         if self.log.has_left(theirs.founding.id) {
             return false;
         }
-        if self.networks.merge_into == Some(NetworkId(theirs.founding.ancestor())) {
-            return true;
+        // It would later carry the files of any other network into the wanted one.
+        if let Some(wanted) = self.networks.merge_into {
+            return wanted == NetworkId(theirs.founding.ancestor());
         }
+        let Some(ours) = &self.log.head() else {
+            return true;
+        };
 
         // Two nodes have founded one new network at the same time, or neither has anything to lose.
         let has_data = self.has_data();
@@ -489,6 +492,12 @@ impl<S: Store> Node<S> {
                 self.visit(now, Target::new(None, network.address), None, out);
             }
         }
+    }
+
+    /// Returns the network that this node is to merge into, until it has joined it.
+    pub(super) fn pending_merge(&self) -> Option<NetworkId> {
+        let ours = self.log.founding().map(|log| NetworkId(log.ancestor()));
+        self.networks.merge_into.filter(|id| Some(*id) != ours)
     }
 
     /// Returns the other networks that this node has met lately, each once.

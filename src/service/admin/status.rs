@@ -301,6 +301,7 @@ fn describe_history(status: &LogStatus, store: &Store) -> Result<HistoryResponse
             .collect(),
         ancestor: status.founding.map(|log| log.ancestor().to_string()),
         other_networks: status.other_networks.iter().map(describe_network).collect(),
+        pending_merge: status.pending_merge.map(|id| id.to_string()),
         forks: status.forks.iter().map(describe_fork).collect(),
         set_aside: store
             .logs_set_aside()?

@@ -218,6 +218,29 @@ fn a_node_that_moves_takes_the_number_of_copies_of_its_new_network() {
 }
 
 #[test]
+fn a_node_that_is_to_merge_joins_no_other_network_and_doctor_fails_until_it_has_moved() {
+    let _world = virtual_time();
+    let [wanted, other] = [(); 2].map(|()| Network::voting(2));
+    write(&wanted.nodes[0], "/app/file", b"wanted");
+    write(&other.nodes[0], "/other/file", b"other");
+    let flag = format!("--merge-into={}", wanted.nodes[0].network().unwrap());
+    let node = Node::start(&["--bootstrap", &other.bootstrap.url, &flag]);
+    sleep(A_WHILE);
+    assert_eq!(node.network(), None);
+    assert_eq!(member_count(&other.nodes[0]), 2);
+    assert!(
+        finding(&node)["detail"]
+            .to_string()
+            .contains("has not joined that network")
+    );
+
+    node.introduce(&wanted.nodes[0]);
+    eventually("it has moved", || node.get("/app/file").text() == "wanted");
+    assert_eq!(node.status()["history"]["pending_merge"], Value::Null);
+    assert_eq!(wanted.nodes[0].get("/other/file").status, 404);
+}
+
+#[test]
 fn a_locked_node_refuses_to_merge() {
     let _world = virtual_time();
     let folder = TempDir::new().unwrap();
