@@ -577,7 +577,8 @@ fn check_bootstrap(address: &str, registered: Option<bool>) -> Finding {
             "bootstrap",
             format!("the node could not register at {address}; it will retry within a minute"),
             "new nodes need the bootstrap node to join: run `gossip-cdn bootstrap` at that \
-             address with the same release and --cluster, or correct --bootstrap",
+             address with the same release and --cluster, or correct --bootstrap. A demo there \
+             refuses nodes with files: use --no-bootstrap",
         ),
         None => Finding::unknown(
             "bootstrap",

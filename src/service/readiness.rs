@@ -60,6 +60,8 @@ pub(crate) struct Indicators {
     is_draining: bool,
     /// It serves current data, but its network could not yet lose another node.
     is_taking_over: bool,
+    /// It is new, and cannot tell yet whether it replaces a member.
+    is_seeking_network: bool,
     /// Its records may lack versions from slots of the log that it has passed.
     lacks_records: bool,
     /// It has yet to store the records that it missed while it was down.
@@ -99,6 +101,11 @@ impl Service {
         }
         if indicators.is_taking_over {
             let why = "This node replaces a member, and is taking over its vote and its copies.";
+            return Ok(Some((Unreadiness::TakingOver, why.to_owned())));
+        }
+        if indicators.is_seeking_network {
+            let why = "This node is new, and has not found its network yet. Check that its \
+                       bootstrap node runs.";
             return Ok(Some((Unreadiness::TakingOver, why.to_owned())));
         }
         if indicators.is_draining {
@@ -232,6 +239,7 @@ impl Indicators {
             is_full: drops_records || drops_log_entries,
             is_draining: node.is_draining(),
             is_taking_over: node.is_taking_over(),
+            is_seeking_network: node.is_seeking_network(),
             lacks_records: log.lacks().is_some(),
             awaits_reconciliation: node.awaits_reconciliation(),
             ..Self::default()

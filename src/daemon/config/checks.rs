@@ -59,7 +59,8 @@ impl NodeConfig {
         if self.asks_to_be_open() && self.locks() {
             let lock = match &self.key {
                 Some(key) => &key.source,
-                None => "a network secret, --closed or --join",
+                None if self.join.is_some() => "--join (GOSSIP_CDN_JOIN)",
+                None => "a network secret or --closed",
             };
             return Err(ConfigError(format!(
                 "--open lets in everybody, but this node is locked by {lock}: remove one of them"

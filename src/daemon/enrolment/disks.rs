@@ -25,7 +25,8 @@ const REMEDY: &str = "mount the data folder or restore a backup; to begin again,
 /// another.
 pub(super) fn refusal_to_found() -> StartError {
     StartError::Config(format!(
-        "{NOT_EMPTY}: give it the settings with which it joins that network, {REMEDY}"
+        "{NOT_EMPTY}: give it the settings with which it joins that network (--peers or \
+         --bootstrap, and no --found), {REMEDY}"
     ))
 }
 

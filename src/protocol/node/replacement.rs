@@ -56,6 +56,16 @@ impl<S: Store> Node<S> {
         !replacement.has_taken_over && (has_predecessor || self.has_unknown_voter())
     }
 
+    /// Returns whether this new node has yet to find the network of a bootstrap node that its
+    /// operator has named. Until then, it cannot tell whether it replaces a member.
+    pub fn is_seeking_network(&self) -> bool {
+        self.replacement.is_some()
+            && !self.networks.is_bootstrap_default
+            && !self.is_closed_network()
+            && self.log.founding().is_none()
+            && self.membership.met_count() == 0
+    }
+
     /// Returns whether a voter is missing from the member list. It may be a predecessor.
     fn has_unknown_voter(&self) -> bool {
         let mut voters = self.log.epoch().voters.iter();

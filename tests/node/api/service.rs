@@ -162,14 +162,19 @@ fn two_nodes_are_introduced_by_hand() {
 #[test]
 fn a_node_alone_is_live_and_ready() {
     let _world = virtual_time();
-    // Its bootstrap node does not exist. A node is ready when store and listener are up, with or
-    // without peers.
-    let node = Node::start(&["--bootstrap", "http://127.0.0.1:1"]);
+    // No bootstrap node runs at the default address. A node is ready when store and listener are
+    // up, with or without peers.
+    let node = Node::start(&[]);
     for path in ["/healthz", "/readyz"] {
         let answer = node.get(path);
         assert_eq!(answer.status, 200, "{path}");
         assert_eq!(answer.header("cache-control"), "no-store");
     }
+
+    let founder = Node::start(&["--bootstrap", "http://127.0.0.1:1", "--found"]);
+    eventually("a founder needs no bootstrap node", || {
+        founder.get("/readyz").status == 200
+    });
 }
 
 /// The value of a sample of `/metrics`.

@@ -241,6 +241,30 @@ fn a_node_that_is_to_merge_joins_no_other_network_and_doctor_fails_until_it_has_
 }
 
 #[test]
+fn an_emptied_node_is_not_ready_while_its_bootstrap_node_is_down() {
+    let _world = virtual_time();
+    let mut network = Network::voting(3);
+    write(&network.nodes[0], "/app/file", b"old");
+    network.bootstrap.kill();
+    let [first, _, emptied] = network.nodes.as_mut_slice() else {
+        unreachable!()
+    };
+    emptied.lose_disk();
+    emptied.restart();
+    for _ in 0..10 {
+        let answer = emptied.get("/readyz");
+        assert_eq!(answer.status, 503, "{}", answer.text());
+        sleep(A_WHILE);
+    }
+    assert!(emptied.get("/readyz").text().contains("bootstrap node"));
+    assert_eq!(first.get("/readyz").status, 200);
+
+    emptied.introduce(first);
+    eventually("it is ready", || emptied.get("/readyz").status == 200);
+    assert_eq!(emptied.get("/app/file").text(), "old");
+}
+
+#[test]
 fn a_locked_node_refuses_to_merge() {
     let _world = virtual_time();
     let folder = TempDir::new().unwrap();
