@@ -283,7 +283,8 @@ impl Actor {
         });
     }
 
-    fn count(&self, outcome: Outcome, is_failure: bool) {
+    /// Counts a step in the coverage. Requests and commands count themselves.
+    pub(crate) fn count(&self, outcome: Outcome, is_failure: bool) {
         if self.is_counted {
             let faults = self.swarm.faults.lock();
             let coverage = &mut self.swarm.history.lock().coverage;

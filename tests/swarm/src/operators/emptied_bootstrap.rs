@@ -5,6 +5,7 @@
 
 use crate::actor::Actor;
 use crate::features::Feature;
+use crate::model::Outcome;
 use crate::plan::Shape;
 
 #[derive(Default)]
@@ -18,5 +19,6 @@ impl Feature for EmptiedBootstrap {
     fn step(&self, actor: &mut Actor) {
         actor.empty_bootstrap();
         actor.await_registrations();
+        actor.count(Outcome::Done, false);
     }
 }
