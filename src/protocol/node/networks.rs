@@ -177,11 +177,7 @@ impl<S: Store> Node<S> {
             return Ok(());
         }
         // It takes this refusal for silence, and so stops waiting for copies from this node.
-        if self
-            .networks
-            .outsiders
-            .contains(request.sender, now.instant)
-        {
+        if self.networks.outsiders.is_untagged(request.sender) {
             return Err(Refusal::OtherNetwork);
         }
         if let Request::Members(list) = &request.body
@@ -274,6 +270,14 @@ impl<S: Store> Node<S> {
         if operator.is_none() && (is_needless || self.leaving) {
             return;
         }
+        // A node of release 0.1.0 would take each visit for the return of a member, and its writes
+        // would wait for copies from this node.
+        if operator.is_none()
+            && let Some(id) = target.id
+            && self.networks.outsiders.is_untagged(id)
+        {
+            return self.networks.outsiders.renew(id, now.instant);
+        }
         // The digest is for a node of release 0.1.0, which takes this for an ordinary exchange.
         let digest = Digest {
             occupied: true,
@@ -358,6 +362,9 @@ impl<S: Store> Node<S> {
             && self.network_tag() != Some(tag_of(log))
         {
             self.meet(now, host, out);
+            if compared.visit.is_none() {
+                self.networks.outsiders.mark_as_untagged(peer);
+            }
         }
         let tag = compared.visit.as_ref().map(|visit| visit.network);
         if tag.is_none() && (log.is_none() || self.network_tag() == Some(tag_of(log))) {

@@ -14,9 +14,17 @@ const REMEMBERED: Duration = Duration::from_secs(120);
 /// For how long a node is not visited again.
 const FRESH: Duration = Duration::from_secs(4);
 
-/// The network of each outsider, and when this node last met that outsider.
+#[derive(Debug)]
+struct Outsider {
+    network: OtherNetwork,
+    /// When this node last met it, or was told of it instead of a visit.
+    met_at: Instant,
+    /// Whether it runs release 0.1.0.
+    is_untagged: bool,
+}
+
 #[derive(Debug, Default)]
-pub(in crate::node) struct Outsiders(BTreeMap<NodeId, (OtherNetwork, Instant)>);
+pub(in crate::node) struct Outsiders(BTreeMap<NodeId, Outsider>);
 
 impl Outsiders {
     /// Notes that the node `id` belongs to `network`. Returns whether that network was unknown.
@@ -24,11 +32,16 @@ impl Outsiders {
         let network_id = network.founding.ancestor();
         let is_known = self
             .recent(now)
-            .any(|(other, _)| other.founding.ancestor() == network_id);
+            .any(|other| other.network.founding.ancestor() == network_id);
 
-        self.0.insert(id, (network, now));
+        let outsider = Outsider {
+            network,
+            met_at: now,
+            is_untagged: false,
+        };
+        self.0.insert(id, outsider);
         if self.0.len() > MAX_OUTSIDERS
-            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (_, met_at))| *met_at)
+            && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, other)| other.met_at)
         {
             self.0.remove(&oldest);
         }
@@ -42,21 +55,38 @@ impl Outsiders {
     pub(in crate::node) fn contains(&self, id: NodeId, now: Instant) -> bool {
         self.0
             .get(&id)
-            .is_some_and(|(_, met_at)| now.since(*met_at) < REMEMBERED)
+            .is_some_and(|other| now.since(other.met_at) < REMEMBERED)
+    }
+
+    /// Notes that the node `id` sends no tags, if it is an outsider.
+    pub(super) fn mark_as_untagged(&mut self, id: NodeId) {
+        self.0
+            .entry(id)
+            .and_modify(|other| other.is_untagged = true);
+    }
+
+    /// Returns whether `id` is an outsider without tags, however long ago this node has met it.
+    pub(super) fn is_untagged(&self, id: NodeId) -> bool {
+        self.0.get(&id).is_some_and(|other| other.is_untagged)
+    }
+
+    /// Goes on reporting the outsider `id` as if this node had just met it.
+    pub(super) fn renew(&mut self, id: NodeId, now: Instant) {
+        self.0.entry(id).and_modify(|other| other.met_at = now);
     }
 
     /// Returns whether an outsider at `address` was met a moment ago.
     pub(super) fn is_fresh(&self, address: &str, now: Instant) -> bool {
         self.recent(now)
-            .any(|(network, met_at)| network.address == address && now.since(*met_at) < FRESH)
+            .any(|other| other.network.address == address && now.since(other.met_at) < FRESH)
     }
 
     /// Returns each network as the outsider that was met last has described it.
     pub(super) fn networks(&self, now: Instant) -> Vec<OtherNetwork> {
         let mut meetings: Vec<_> = self.recent(now).collect();
-        meetings.sort_by_key(|(_, met_at)| *met_at);
+        meetings.sort_by_key(|other| other.met_at);
         let mut latest = BTreeMap::new();
-        for (network, _) in meetings {
+        for Outsider { network, .. } in meetings {
             latest.insert(network.founding.ancestor(), network);
         }
         latest.into_values().cloned().collect()
@@ -64,13 +94,13 @@ impl Outsiders {
 
     /// Returns the network of each outsider, with that outsider's address.
     pub(super) fn into_networks(self) -> impl Iterator<Item = OtherNetwork> {
-        self.0.into_values().map(|(network, _)| network)
+        self.0.into_values().map(|other| other.network)
     }
 
-    fn recent(&self, now: Instant) -> impl Iterator<Item = &(OtherNetwork, Instant)> {
+    fn recent(&self, now: Instant) -> impl Iterator<Item = &Outsider> {
         self.0
             .values()
-            .filter(move |(_, met_at)| now.since(*met_at) < REMEMBERED)
+            .filter(move |other| now.since(other.met_at) < REMEMBERED)
     }
 }
 
@@ -110,6 +140,20 @@ mod tests {
         let later = start + FRESH + REMEMBERED;
         assert!(outsiders.networks(later).is_empty() && !outsiders.contains(node(1), later));
         assert!(outsiders.insert(node(1), network(1, 3), later));
+    }
+
+    #[test]
+    fn an_outsider_without_tags_stays_known_as_such_until_it_is_met_with_them() {
+        let mut outsiders = Outsiders::default();
+        outsiders.insert(node(1), network(1, 1), Instant(0));
+        outsiders.mark_as_untagged(node(1));
+        let later = Instant(0) + REMEMBERED;
+        assert!(outsiders.is_untagged(node(1)) && outsiders.networks(later).is_empty());
+
+        outsiders.renew(node(1), later);
+        assert_eq!(outsiders.networks(later), [network(1, 1)]);
+        outsiders.insert(node(1), network(1, 1), later);
+        assert!(!outsiders.is_untagged(node(1)));
     }
 
     #[test]
